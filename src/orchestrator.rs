@@ -8,7 +8,9 @@ use std::time::Duration;
 use aegis_updates_api::client;
 use aegis_updates_api::client::{Client, Endpoint, Settings};
 use aegis_updates_api::plan::{Plan, PlanStatus};
-use aegis_updates_api::plans::{CreatePlan, Execute, PlanWritten, RollBack, ShownPlan, Written};
+use aegis_updates_api::plans::{
+    CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, RollBack,
+};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::plans::version;
@@ -93,7 +95,7 @@ impl UpdateOrchestrator {
     ) -> Result<UpdatePlan, Error> {
         Digest::pasted(sha256)
             .map_err(|error| Error::new("malformed_sha256", error.to_string()))?;
-        version::asked(version)
+        version::parse_requested(version)
             .map_err(|error| Error::new("malformed_version", error.to_string()))?;
         let names: Vec<String> = nodes.into_iter().map(|node| node.node_id).collect();
         if names.is_empty() {
@@ -111,11 +113,11 @@ impl UpdateOrchestrator {
             skip_rehearsal: self.skip_rehearsal,
             ..CreatePlan::of(Kind::Update)
         };
-        let answer: PlanWritten =
+        let answer: PlanWriteResponse =
             self.apart(|client| async move { client.post("/plan", &body).await })?;
         match answer.plan {
-            Written::Whole(plan) => Ok((*plan).into()),
-            Written::Named { id } => self.get_plan(&id.to_string()),
+            PlanRef::Whole(plan) => Ok((*plan).into()),
+            PlanRef::Named { id } => self.get_plan(&id.to_string()),
         }
     }
 
@@ -127,7 +129,7 @@ impl UpdateOrchestrator {
             revision: None,
             basis: None,
         };
-        client.post::<PlanWritten>("/execute", &body).await?;
+        client.post::<PlanWriteResponse>("/execute", &body).await?;
         completed(&client, id).await
     }
 
@@ -141,13 +143,13 @@ impl UpdateOrchestrator {
         };
         let client = self.client()?;
         let path = format!("/plans/{id}/rollback");
-        let started: PlanWritten = client.post(&path, &body).await?;
+        let started: PlanWriteResponse = client.post(&path, &body).await?;
         completed(&client, &started.plan.id().to_string()).await
     }
 
     pub fn get_plan(&self, id: &str) -> Result<UpdatePlan, Error> {
         let path = format!("/status/{id}");
-        let answer: ShownPlan = self.apart(|client| async move { client.get(&path).await })?;
+        let answer: PlanResponse = self.apart(|client| async move { client.get(&path).await })?;
         Ok(answer.plan.into())
     }
 
@@ -206,7 +208,7 @@ pub(crate) fn connect(socket: &Path) -> Result<Client, Error> {
 /// Waits for the plan's end: `Ok` when it is Completed.
 async fn completed(client: &Client, id: &str) -> Result<(), Error> {
     loop {
-        let ShownPlan { plan, .. } = client.get(&format!("/status/{id}")).await?;
+        let PlanResponse { plan, .. } = client.get(&format!("/status/{id}")).await?;
         let ended = match plan.status {
             PlanStatus::Completed => return Ok(()),
             PlanStatus::Pending | PlanStatus::InProgress | PlanStatus::RollingBack => None,

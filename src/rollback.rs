@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_host::binary::{Applied, Error, apply_binary, installed_durably, prepare};
+use aegis_updates_host::binary::{Applied, Error, apply_binary, is_durably_installed, prepare};
 
 use crate::orchestrator::{self, ClusterNode, UpdateOrchestrator};
 
@@ -15,7 +15,7 @@ pub async fn restore_backup(
     install_path: &Path,
     expected: &Digest,
 ) -> Result<Applied, Error> {
-    if installed_durably(install_path, expected).await? {
+    if is_durably_installed(install_path, expected).await? {
         return Ok(Applied::AlreadyInstalled);
     }
     let prepared = prepare(backup, install_path, expected).await?;

@@ -18,7 +18,7 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::cluster::{Cluster, Tools};
 use aegis_updates_testbed::error::Error;
-use aegis_updates_testbed::live::say;
+use aegis_updates_testbed::live::print_line;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::report;
 use aegis_updates_testbed::timings::Timings;
@@ -59,33 +59,33 @@ const TIMINGS: Timings = Timings {
 };
 
 /// HAProxy's check interval: about the longest that the default `drain_grace` covers.
-pub const AGENT_EVERY: Millis = Millis::seconds(5);
+pub const AGENT_CHECK_INTERVAL: Millis = Millis::seconds(5);
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let ended = tokio::select! {
-        ended = play(Options::parse()) => ended,
+    let result = tokio::select! {
+        result = run(Options::parse()) => result,
         _ = tokio::signal::ctrl_c() => Err(Error("stopped by Ctrl-C".to_owned())),
     };
-    match ended {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            say(&format!("run aborted: {error}"));
+            print_line(&format!("run aborted: {error}"));
             ExitCode::FAILURE
         }
     }
 }
 
 /// Runs the acts or the rounds. Returns true if every check passed.
-async fn play(options: Options) -> Result<bool, Error> {
+async fn run(options: Options) -> Result<bool, Error> {
     for (name, release) in [("old", &options.old), ("new", &options.new)] {
-        say(&format!(
+        print_line(&format!(
             "{name}: aegis-server {}, SHA-256 {}",
             release.version, release.sha256
         ));
     }
-    say(&TIMINGS.to_string());
+    print_line(&TIMINGS.to_string());
     let tools = Tools {
         updater: options.updater,
         // Unused, because this example creates no reference node releases.
@@ -96,21 +96,21 @@ async fn play(options: Options) -> Result<bool, Error> {
     };
     if let Some(count) = options.rounds {
         let releases = (&options.old, &options.new);
-        return rounds::play(&tools, releases, (options.from, count), options.keep).await;
+        return rounds::run(&tools, releases, (options.from, count), options.keep).await;
     }
-    let mut cluster = Cluster::form_with(tools, &options.old).await?;
-    let acts = acts::play(&mut cluster, &options.new).await;
+    let mut cluster = Cluster::form_with_release(tools, &options.old).await?;
+    let acts = acts::run_all(&mut cluster, &options.new).await;
     if acts.is_err() || options.keep {
-        say(&format!("files kept in {}", cluster.keep().display()));
+        print_line(&format!("files kept in {}", cluster.keep().display()));
     }
     let acts = acts?;
-    say("");
-    say(report::render(&acts).trim_end());
-    Ok(report::is_as_it_should_be(&acts))
+    print_line("");
+    print_line(report::render(&acts).trim_end());
+    Ok(report::all_passed(&acts))
 }
 
 fn release(text: &str) -> Result<Release, String> {
     let (version, path) = text.split_once('=').ok_or("expected VERSION=PATH")?;
-    let path = std::path::absolute(path).map_err(|why| why.to_string())?;
-    Release::of(version, &path).map_err(|why| why.to_string())
+    let path = std::path::absolute(path).map_err(|error| error.to_string())?;
+    Release::from_file(version, &path).map_err(|error| error.to_string())
 }

@@ -56,7 +56,7 @@ impl Auth {
         Some(token)
     }
 
-    fn admits(&self, request: &Request) -> bool {
+    fn is_authorized(&self, request: &Request) -> bool {
         let bearer = || {
             let value = request
                 .headers()
@@ -88,7 +88,7 @@ pub async fn log_in(State(node): State<Node>, Json(login): Json<Login>) -> Respo
 
 /// Middleware that responds with 401 unless the request has a valid token or login is disabled.
 pub async fn require(State(node): State<Node>, request: Request, next: Next) -> Response {
-    if node.auth.admits(&request) {
+    if node.auth.is_authorized(&request) {
         next.run(request).await
     } else {
         (

@@ -9,18 +9,18 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 /// The largest response is a join's list of nodes, and a megabyte holds thousands.
-const ANSWER_LEN_MAX: usize = 1024 * 1024;
+const RESPONSE_LEN_MAX: usize = 1024 * 1024;
 
 /// Posts `body` and returns the JSON response. Any status other than 2xx is an error.
 pub async fn post(
     address: &str,
     path: &str,
     body: &Value,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<Value, String> {
-    tokio::time::timeout(limit, exchange(address, path, body))
+    tokio::time::timeout(timeout, exchange(address, path, body))
         .await
-        .map_err(|_| format!("no response within {} ms", limit.as_millis()))?
+        .map_err(|_| format!("no response within {} ms", timeout.as_millis()))?
 }
 
 async fn exchange(address: &str, path: &str, body: &Value) -> Result<Value, String> {
@@ -38,12 +38,12 @@ async fn exchange(address: &str, path: &str, body: &Value) -> Result<Value, Stri
         .header("connection", "close")
         .body(Full::new(Bytes::from(body.to_string())))
         .map_err(|source| source.to_string())?;
-    let answer = sender
+    let response = sender
         .send_request(request)
         .await
         .map_err(|source| source.to_string())?;
-    let status = answer.status();
-    let bytes = Limited::new(answer.into_body(), ANSWER_LEN_MAX)
+    let status = response.status();
+    let bytes = Limited::new(response.into_body(), RESPONSE_LEN_MAX)
         .collect()
         .await
         .map_err(|source| source.to_string())?

@@ -11,7 +11,7 @@ use crate::peers::{Greeting, Status};
 use crate::unix_ms;
 
 pub async fn info(State(node): State<Node>) -> Response {
-    Json(node.peers.own_info(metrics(&node))).into_response()
+    Json(node.peers.local_info(metrics(&node))).into_response()
 }
 
 pub async fn peers(State(node): State<Node>) -> Response {
@@ -21,15 +21,15 @@ pub async fn peers(State(node): State<Node>) -> Response {
 /// Registers the caller and returns all known nodes, including this one.
 pub async fn join(State(node): State<Node>, Json(greeting): Json<Greeting>) -> Response {
     let caller = greeting.node_id.clone();
-    node.peers.heard(greeting);
+    node.peers.record_peer(greeting);
     let mut peers = node.peers.list();
-    peers.push(node.peers.own_info(metrics(&node)));
+    peers.push(node.peers.local_info(metrics(&node)));
     let message = format!("Node {caller} joined the cluster");
     Json(json!({ "success": true, "message": message, "peers": peers })).into_response()
 }
 
 pub async fn heartbeat(State(node): State<Node>, Json(greeting): Json<Greeting>) -> Response {
-    node.peers.heard(greeting);
+    node.peers.record_peer(greeting);
     Json(json!({ "success": true, "timestamp": unix_ms() })).into_response()
 }
 
@@ -46,9 +46,9 @@ pub async fn admin_cluster(State(node): State<Node>) -> Response {
         "name": "aegis-cluster",
         "version": node.release.version,
         "node_count": peers.len() + 1,
-        "leader_id": node.peers.own.id,
+        "leader_id": node.peers.local.id,
         "state": state,
-        "uptime_seconds": node.peers.own.started.elapsed().as_secs(),
+        "uptime_seconds": node.peers.local.started.elapsed().as_secs(),
     }))
     .into_response()
 }
@@ -79,8 +79,8 @@ pub async fn backup(State(node): State<Node>) -> Response {
                 json!({ "id": id, "version": node.release.version, "size_bytes": size_bytes });
             Json(json!({ "success": true, "backup": backup, "error": null })).into_response()
         }
-        Err(what) => {
-            let body = json!({ "success": false, "backup": null, "error": what });
+        Err(message) => {
+            let body = json!({ "success": false, "backup": null, "error": message });
             (StatusCode::INTERNAL_SERVER_ERROR, Json(body)).into_response()
         }
     }

@@ -160,24 +160,24 @@ impl fmt::Display for Fault {
 }
 
 /// The active fault of a running node. `POST /fault` changes it.
-pub struct Switch {
-    now: Mutex<(Fault, Instant)>,
+pub struct FaultSwitch {
+    active: Mutex<(Fault, Instant)>,
 }
 
-impl Switch {
+impl FaultSwitch {
     pub fn new(fault: Fault) -> Self {
         Self {
-            now: Mutex::new((fault, Instant::now())),
+            active: Mutex::new((fault, Instant::now())),
         }
     }
 
     /// Returns the fault and how long it has been active.
     pub fn read(&self) -> (Fault, Duration) {
-        let now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
-        (now.0.clone(), now.1.elapsed())
+        let active = self.active.lock().unwrap_or_else(PoisonError::into_inner);
+        (active.0.clone(), active.1.elapsed())
     }
 
     pub fn set(&self, fault: Fault) {
-        *self.now.lock().unwrap_or_else(PoisonError::into_inner) = (fault, Instant::now());
+        *self.active.lock().unwrap_or_else(PoisonError::into_inner) = (fault, Instant::now());
     }
 }

@@ -15,7 +15,7 @@ use crate::node::Node;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Change {
+pub struct FaultRequest {
     fault: String,
 }
 
@@ -24,7 +24,7 @@ pub async fn health(State(node): State<Node>) -> Response {
     if let Fault::SlowHealth { ms } = fault {
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
-    let sick = match &fault {
+    let unhealthy = match &fault {
         Fault::NeverHealthy => true,
         Fault::UnhealthyAfter { ms } => age >= Duration::from_millis(*ms),
         Fault::Flapping { period_ms } => age.as_millis() / u128::from(*period_ms) % 2 == 1,
@@ -37,12 +37,16 @@ pub async fn health(State(node): State<Node>) -> Response {
     if fault == Fault::GarbageHealth {
         return (StatusCode::OK, "{\"status\": \"heal").into_response();
     }
-    let (status, word) = if sick {
+    let (status, status_text) = if unhealthy {
         (StatusCode::SERVICE_UNAVAILABLE, "unhealthy")
     } else {
         (StatusCode::OK, "healthy")
     };
-    (status, Json(json!({ "status": word, "version": version }))).into_response()
+    (
+        status,
+        Json(json!({ "status": status_text, "version": version })),
+    )
+        .into_response()
 }
 
 pub async fn show_fault(State(node): State<Node>) -> Response {
@@ -51,17 +55,17 @@ pub async fn show_fault(State(node): State<Node>) -> Response {
         .into_response()
 }
 
-pub async fn change_fault(State(node): State<Node>, Json(change): Json<Change>) -> Response {
-    let refuse = |what: String| {
+pub async fn change_fault(State(node): State<Node>, Json(change): Json<FaultRequest>) -> Response {
+    let reject = |message: String| {
         (
             StatusCode::UNPROCESSABLE_ENTITY,
-            Json(json!({ "error": what })),
+            Json(json!({ "error": message })),
         )
             .into_response()
     };
     match change.fault.parse::<Fault>() {
-        Err(what) => refuse(what),
-        Ok(fault) if fault.acts_only_at_start() => refuse(format!(
+        Err(message) => reject(message),
+        Ok(fault) if fault.acts_only_at_start() => reject(format!(
             "`{fault}` only takes effect at startup; mint a release with it or set REFERENCE_FAULT"
         )),
         Ok(fault) => {

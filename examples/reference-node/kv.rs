@@ -15,19 +15,19 @@ use crate::unix_ms;
 const LIST_LIMIT: usize = 100;
 
 #[derive(Deserialize)]
-pub struct Set {
+pub struct SetRequest {
     key: String,
     value: Value,
     ttl: Option<u64>,
 }
 
 #[derive(Deserialize)]
-pub struct Listing {
+pub struct ListQuery {
     prefix: Option<String>,
     limit: Option<usize>,
 }
 
-pub async fn list(State(node): State<Node>, Query(listing): Query<Listing>) -> Response {
+pub async fn list(State(node): State<Node>, Query(listing): Query<ListQuery>) -> Response {
     let prefix = listing.prefix.unwrap_or_default();
     let keys = node
         .store
@@ -36,7 +36,7 @@ pub async fn list(State(node): State<Node>, Query(listing): Query<Listing>) -> R
     Json(json!({ "keys": keys, "total": total })).into_response()
 }
 
-pub async fn set(State(node): State<Node>, Json(set): Json<Set>) -> Response {
+pub async fn set(State(node): State<Node>, Json(set): Json<SetRequest>) -> Response {
     let now = unix_ms();
     let created_at = node.store.get(&set.key).map_or(now, |old| old.created_at);
     let entry = Entry {
@@ -48,7 +48,7 @@ pub async fn set(State(node): State<Node>, Json(set): Json<Set>) -> Response {
     };
     match write(&node, Record::Set(entry.clone())).await {
         Ok(()) => Json(entry).into_response(),
-        Err(answer) => answer,
+        Err(response) => response,
     }
 }
 
@@ -66,17 +66,20 @@ pub async fn delete(State(node): State<Node>, Path(key): Path<String>) -> Respon
     }
     match write(&node, Record::Delete { key: key.clone() }).await {
         Ok(()) => Json(json!({ "success": true, "key": key })).into_response(),
-        Err(answer) => answer,
+        Err(response) => response,
     }
 }
 
 async fn write(node: &Node, record: Record) -> Result<(), Response> {
-    let refuse = |what: &str| {
-        let body = Json(json!({ "success": false, "error": what }));
+    let reject = |message: &str| {
+        let body = Json(json!({ "success": false, "error": message }));
         (StatusCode::INTERNAL_SERVER_ERROR, body).into_response()
     };
     if node.faults.read().0 == Fault::LyingHealth {
-        return Err(refuse("the write was dropped"));
+        return Err(reject("the write was dropped"));
     }
-    node.store.write(record).await.map_err(|what| refuse(&what))
+    node.store
+        .write(record)
+        .await
+        .map_err(|message| reject(&message))
 }

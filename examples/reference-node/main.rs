@@ -32,7 +32,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::Parser;
 
 use crate::options::{Command, Environment, Mint, Options};
-use crate::say::say;
+use crate::say::log;
 use crate::trailer::Release;
 
 #[expect(
@@ -51,8 +51,8 @@ fn main() -> ExitCode {
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(what) => {
-            say(&what);
+        Err(message) => {
+            log(&message);
             ExitCode::FAILURE
         }
     }
@@ -69,11 +69,12 @@ fn mint_release(mint: Mint) -> Result<(), String> {
     };
     let size_min = mint.megabytes << 20;
     let minted = trailer::mint(Path::new("/proc/self/exe"), &mint.out, size_min, &release);
-    minted.map_err(|error| explain(&error))
+    minted.map_err(|error| format_error(&error))
 }
 
 fn serve_forever(options: options::Serve) -> Result<(), String> {
-    let release = trailer::read(Path::new("/proc/self/exe")).map_err(|error| explain(&error))?;
+    let release =
+        trailer::read(Path::new("/proc/self/exe")).map_err(|error| format_error(&error))?;
     let environment = Environment::read()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         // Few requests run concurrently, and the demo runs three nodes on one small machine.
@@ -84,7 +85,7 @@ fn serve_forever(options: options::Serve) -> Result<(), String> {
     runtime.block_on(serve::run(release, options, environment))
 }
 
-fn explain(error: &dyn std::error::Error) -> String {
+fn format_error(error: &dyn std::error::Error) -> String {
     error
         .source()
         .map_or_else(|| error.to_string(), |source| format!("{error}: {source}"))

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::auth::Auth;
-use crate::fault::Switch;
+use crate::fault::FaultSwitch;
 use crate::peers::Peers;
 use crate::sessions::Sessions;
 use crate::store::Store;
@@ -13,7 +13,7 @@ use crate::trailer::Release;
 #[derive(Clone)]
 pub struct Node {
     pub release: Arc<Release>,
-    pub faults: Arc<Switch>,
+    pub faults: Arc<FaultSwitch>,
     pub peers: Arc<Peers>,
     pub store: Arc<Store>,
     pub sessions: Arc<Sessions>,

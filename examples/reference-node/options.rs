@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::peers::Rhythm;
+use crate::peers::HeartbeatTiming;
 
 /// A small key-value database with the Aegis API, for tests and the demo.
 ///
@@ -91,7 +91,7 @@ pub struct Mint {
 /// Settings from the `REFERENCE_*` environment variables.
 pub struct Environment {
     pub fault: Option<String>,
-    pub rhythm: Rhythm,
+    pub timing: HeartbeatTiming,
     pub user: Option<(String, String)>,
 }
 
@@ -109,9 +109,9 @@ impl Environment {
         };
         Ok(Self {
             fault: text("REFERENCE_FAULT"),
-            rhythm: Rhythm {
+            timing: HeartbeatTiming {
                 join_after: ms("REFERENCE_JOIN_MS", 2_000)?,
-                beat_every: ms("REFERENCE_HEARTBEAT_MS", 5_000)?,
+                heartbeat_interval: ms("REFERENCE_HEARTBEAT_MS", 5_000)?,
             },
             user: text("REFERENCE_USERNAME").zip(text("REFERENCE_PASSWORD")),
         })

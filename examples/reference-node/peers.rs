@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::say::say;
+use crate::say::log;
 use crate::{call, unix_ms};
 
-const JOIN_LIMIT: Duration = Duration::from_secs(5);
-const HEARTBEAT_LIMIT: Duration = Duration::from_secs(3);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Status {
@@ -51,7 +51,7 @@ pub struct Greeting {
 
 /// This node's identity and start time.
 #[derive(Debug, Clone)]
-pub struct Own {
+pub struct LocalNode {
     pub id: String,
     pub name: Option<String>,
     pub address: String,
@@ -61,26 +61,26 @@ pub struct Own {
 
 /// The delay before the first join, and the heartbeat interval.
 #[derive(Debug, Clone, Copy)]
-pub struct Rhythm {
+pub struct HeartbeatTiming {
     pub join_after: Duration,
-    pub beat_every: Duration,
+    pub heartbeat_interval: Duration,
 }
 
 pub struct Peers {
-    pub own: Own,
+    pub local: LocalNode,
     /// Addresses to join: the configured ones and those of nodes that joined here.
     addresses: Mutex<Vec<String>>,
     known: Mutex<Vec<Peer>>,
 }
 
 impl Peers {
-    pub fn new(own: Own, addresses: Vec<String>) -> Self {
+    pub fn new(local: LocalNode, addresses: Vec<String>) -> Self {
         let addresses = addresses
             .into_iter()
-            .filter(|address| *address != own.address)
+            .filter(|address| *address != local.address)
             .collect();
         Self {
-            own,
+            local,
             addresses: Mutex::new(addresses),
             known: Mutex::default(),
         }
@@ -91,22 +91,22 @@ impl Peers {
     }
 
     /// Describes this node as a `Peer`. Like the real database, it always claims to be the leader.
-    pub fn own_info(&self, metrics: Value) -> Peer {
+    pub fn local_info(&self, metrics: Value) -> Peer {
         Peer {
-            id: self.own.id.clone(),
-            name: self.own.name.clone(),
-            address: self.own.address.clone(),
+            id: self.local.id.clone(),
+            name: self.local.name.clone(),
+            address: self.local.address.clone(),
             status: Status::Online,
             role: "Leader",
             last_seen: unix_ms(),
-            version: self.own.version.clone(),
-            uptime_seconds: self.own.started.elapsed().as_secs(),
+            version: self.local.version.clone(),
+            uptime_seconds: self.local.started.elapsed().as_secs(),
             metrics: Some(metrics),
         }
     }
 
     /// Adds or refreshes a peer after a join or heartbeat.
-    pub fn heard(&self, greeting: Greeting) {
+    pub fn record_peer(&self, greeting: Greeting) {
         let peer = Peer {
             id: greeting.node_id,
             name: greeting.node_name,
@@ -114,7 +114,7 @@ impl Peers {
             status: Status::Online,
             role: "Follower",
             last_seen: unix_ms(),
-            version: self.own.version.clone(),
+            version: self.local.version.clone(),
             uptime_seconds: greeting.uptime_seconds,
             metrics: greeting.metrics,
         };
@@ -123,7 +123,7 @@ impl Peers {
                 .addresses
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            if peer.address != self.own.address && !addresses.contains(&peer.address) {
+            if peer.address != self.local.address && !addresses.contains(&peer.address) {
                 addresses.push(peer.address.clone());
             }
         }
@@ -153,35 +153,35 @@ impl Peers {
 
     fn greeting(&self) -> Value {
         json!({
-            "node_id": self.own.id,
-            "node_name": self.own.name,
-            "address": self.own.address,
-            "uptime_seconds": self.own.started.elapsed().as_secs(),
+            "node_id": self.local.id,
+            "node_name": self.local.name,
+            "address": self.local.address,
+            "uptime_seconds": self.local.started.elapsed().as_secs(),
         })
     }
 
     /// Joins the node at `address` and learns the nodes that it knows.
     async fn join(&self, address: &str) {
-        let answer = match call::post(
+        let response = match call::post(
             address,
             "/api/v1/cluster/join",
             &self.greeting(),
-            JOIN_LIMIT,
+            JOIN_TIMEOUT,
         )
         .await
         {
-            Ok(answer) => answer,
-            Err(what) => return say(&format!("cannot join the peer at {address}: {what}")),
+            Ok(response) => response,
+            Err(error) => return log(&format!("cannot join the peer at {address}: {error}")),
         };
-        let Some(peers) = answer.get("peers").and_then(Value::as_array) else {
-            return say(&format!(
+        let Some(peers) = response.get("peers").and_then(Value::as_array) else {
+            return log(&format!(
                 "the join response from {address} has no list of peers"
             ));
         };
         for peer in peers {
             let text = |field: &str| peer.get(field).and_then(Value::as_str).map(str::to_owned);
             if let (Some(node_id), Some(address)) = (text("id"), text("address"))
-                && address != self.own.address
+                && address != self.local.address
             {
                 let greeting = Greeting {
                     node_id,
@@ -190,30 +190,30 @@ impl Peers {
                     uptime_seconds: 0,
                     metrics: None,
                 };
-                self.heard(greeting);
+                self.record_peer(greeting);
             }
         }
     }
 
     /// Sends a heartbeat to every known peer, then retries the addresses that are not joined yet.
-    async fn beat(self: &Arc<Self>) {
+    async fn send_heartbeats(self: &Arc<Self>) {
         let mut tasks = tokio::task::JoinSet::new();
         for peer in self.list() {
             let peers = Arc::clone(self);
             // Send concurrently, so that a hung peer does not delay the other heartbeats.
             tasks.spawn(async move {
                 let greeting = peers.greeting();
-                if let Err(what) = call::post(
+                if let Err(error) = call::post(
                     &peer.address,
                     "/api/v1/cluster/heartbeat",
                     &greeting,
-                    HEARTBEAT_LIMIT,
+                    HEARTBEAT_TIMEOUT,
                 )
                 .await
                     && peers.drain(&peer.id)
                 {
-                    say(&format!(
-                        "heartbeat to {} at {} failed: {what}",
+                    log(&format!(
+                        "heartbeat to {} at {} failed: {error}",
                         peer.id, peer.address
                     ));
                 }
@@ -234,8 +234,8 @@ impl Peers {
 }
 
 /// Joins the configured peers, then sends heartbeats until the process exits.
-pub async fn run(peers: Arc<Peers>, rhythm: Rhythm) {
-    tokio::time::sleep(rhythm.join_after).await;
+pub async fn run(peers: Arc<Peers>, timing: HeartbeatTiming) {
+    tokio::time::sleep(timing.join_after).await;
     let addresses = peers
         .addresses
         .lock()
@@ -244,10 +244,10 @@ pub async fn run(peers: Arc<Peers>, rhythm: Rhythm) {
     for address in addresses {
         peers.join(&address).await;
     }
-    let mut beats = tokio::time::interval(rhythm.beat_every);
+    let mut beats = tokio::time::interval(timing.heartbeat_interval);
     beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         beats.tick().await;
-        peers.beat().await;
+        peers.send_heartbeats().await;
     }
 }

@@ -35,7 +35,7 @@ pub type Entries = BTreeMap<String, Entry>;
 pub struct Content {
     pub entries: Entries,
     /// Length of the valid prefix. Anything after it is a torn record.
-    pub good_len: usize,
+    pub valid_len: usize,
 }
 
 /// The first line of a data file.
@@ -44,7 +44,7 @@ pub fn header(format: u32) -> String {
 }
 
 /// Parses the format number from the file's first line.
-pub fn format_of(bytes: &[u8]) -> Result<u32, String> {
+pub fn parse_format(bytes: &[u8]) -> Result<u32, String> {
     let line = bytes
         .split(|byte| *byte == b'\n')
         .next()
@@ -69,23 +69,23 @@ pub fn encode(record: &Record) -> Result<Vec<u8>, String> {
 
 /// Replays a whole file, header included.
 pub fn replay(bytes: &[u8]) -> Result<Content, String> {
-    let mut good_len = header(format_of(bytes)?).len();
+    let mut valid_len = header(parse_format(bytes)?).len();
     let mut entries = Entries::new();
-    while let Some(rest) = bytes.get(good_len..).filter(|rest| !rest.is_empty()) {
+    while let Some(rest) = bytes.get(valid_len..).filter(|rest| !rest.is_empty()) {
         match next(rest) {
             Next::Record { record, length } => {
                 record.apply(&mut entries);
-                good_len += length;
+                valid_len += length;
             }
             Next::Torn => break,
             Next::Damaged => {
                 return Err(format!(
-                    "the record at byte {good_len} is damaged and others follow it"
+                    "the record at byte {valid_len} is damaged and others follow it"
                 ));
             }
         }
     }
-    Ok(Content { entries, good_len })
+    Ok(Content { entries, valid_len })
 }
 
 impl Record {

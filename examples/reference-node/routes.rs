@@ -30,7 +30,7 @@ pub fn router(node: Node) -> Router {
                 .post(sessions::begin)
                 .put(sessions::work),
         )
-        .route("/sessions", post(sessions::keep))
+        .route("/sessions", post(sessions::save))
         .route_layer(from_fn_with_state(node.clone(), auth::require));
     Router::new()
         .route("/health", get(health::health))

@@ -3,7 +3,7 @@
 
 use std::io::Write;
 
-pub fn say(line: &str) {
+pub fn log(line: &str) {
     // There is nowhere to report a failed write.
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }

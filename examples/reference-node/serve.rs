@@ -15,22 +15,22 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::auth::Auth;
-use crate::fault::{Fault, Switch};
+use crate::fault::{Fault, FaultSwitch};
 use crate::node::Node;
 use crate::options::{Environment, Serve};
-use crate::peers::{self, Own, Peers};
+use crate::peers::{self, LocalNode, Peers};
 use crate::routes;
-use crate::say::say;
+use crate::say::log;
 use crate::sessions::Sessions;
 use crate::store::{self, Store};
 use crate::trailer::Release;
 
 /// How long in-flight requests may run after a stop signal. Otherwise a client that never finishes
 /// its request would block shutdown forever.
-const FINISH_LIMIT: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often time-based faults are checked.
-const FAULT_LAP: Duration = Duration::from_millis(20);
+const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub async fn run(release: Release, options: Serve, environment: Environment) -> Result<(), String> {
     let start = count_start(&options.data_dir)?;
@@ -40,11 +40,11 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
     };
     match fault {
         Fault::CrashAtStart => {
-            say("injected fault: crashing at start");
+            log("injected fault: crashing at start");
             std::process::abort();
         }
         Fault::HangAtStart => {
-            say("injected fault: hanging at start");
+            log("injected fault: hanging at start");
             std::future::pending::<()>().await;
         }
         _ => {}
@@ -64,22 +64,22 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
     let store = Arc::new(Store::open(&options.data_dir, format)?);
     crate::models::open(&options.data_dir, &fault)?;
     let sessions = Arc::new(Sessions::new(&options.data_dir));
-    let own = Own {
+    let local = LocalNode {
         id: options.node_id,
         name: options.node_name,
         address: format!("{}:{}", options.host, address.port()),
         version: release.version.clone(),
         started: Instant::now(),
     };
-    say(&format!(
+    log(&format!(
         "node {} of version {} listens on {address}, start {start}, fault {fault}",
-        own.id, own.version
+        local.id, local.version
     ));
-    let peers = Arc::new(Peers::new(own, options.peers));
-    tokio::spawn(peers::run(Arc::clone(&peers), environment.rhythm));
+    let peers = Arc::new(Peers::new(local, options.peers));
+    tokio::spawn(peers::run(Arc::clone(&peers), environment.timing));
     let node = Node {
         release: Arc::new(release),
-        faults: Arc::new(Switch::new(fault)),
+        faults: Arc::new(FaultSwitch::new(fault)),
         peers,
         store: Arc::clone(&store),
         sessions,
@@ -90,7 +90,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
     let faults = Arc::clone(&node.faults);
     serve(node, listener, signals, &faults).await?;
     let Some(store) = Arc::into_inner(store) else {
-        say(
+        log(
             "skipping compaction because a request is still running; the log has every acknowledged write",
         );
         return Ok(());
@@ -98,7 +98,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
     tokio::task::spawn_blocking(move || store.close())
         .await
         .map_err(|source| format!("saving failed: {source}"))??;
-    say("saved, bye");
+    log("saved, bye");
     Ok(())
 }
 
@@ -118,7 +118,7 @@ async fn serve(
     node: Node,
     listener: TcpListener,
     mut signals: Signals,
-    faults: &Arc<Switch>,
+    faults: &Arc<FaultSwitch>,
 ) -> Result<(), String> {
     let held = listener
         .try_clone()
@@ -149,11 +149,11 @@ async fn serve(
         }
     };
     stop.send_replace(true);
-    if tokio::time::timeout(FINISH_LIMIT, &mut server)
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut server)
         .await
         .is_err()
     {
-        say("aborting in-flight requests that did not finish in time");
+        log("aborting in-flight requests that did not finish in time");
         server.abort();
     }
     exit_watch.abort();
@@ -184,29 +184,29 @@ impl Signals {
     }
 
     /// Waits for a stop signal. Signals are ignored while the `ignore-term` fault is active.
-    async fn wait(&mut self, faults: &Switch) {
+    async fn wait(&mut self, faults: &FaultSwitch) {
         loop {
             tokio::select! {
                 _ = self.terminate.recv() => {}
                 _ = self.interrupt.recv() => {}
             }
             if faults.read().0 != Fault::IgnoreTerm {
-                return say("stopping on a signal");
+                return log("stopping on a signal");
             }
-            say("injected fault: ignoring a stop signal");
+            log("injected fault: ignoring a stop signal");
         }
     }
 }
 
 /// Exits the process without saving when an `exit-after` fault is due. Never returns.
-async fn exit_when_due(faults: Arc<Switch>) {
+async fn exit_when_due(faults: Arc<FaultSwitch>) {
     loop {
         let (fault, age) = faults.read();
         if matches!(fault, Fault::ExitAfter { ms } if age >= Duration::from_millis(ms)) {
-            say("injected fault: exiting without saving");
+            log("injected fault: exiting without saving");
             std::process::exit(1);
         }
-        tokio::time::sleep(FAULT_LAP).await;
+        tokio::time::sleep(FAULT_POLL_INTERVAL).await;
     }
 }
 
@@ -240,11 +240,11 @@ fn count_start(directory: &Path) -> Result<u64, String> {
         Err(source) => return Err(at(source)),
     };
     let start = earlier + 1;
-    let aside = directory.join("starts.new");
-    let mut file = File::create(&aside).map_err(at)?;
+    let temp_path = directory.join("starts.new");
+    let mut file = File::create(&temp_path).map_err(at)?;
     writeln!(file, "{start}")
         .and_then(|()| file.sync_all())
         .map_err(at)?;
-    fs::rename(&aside, &path).map_err(at)?;
+    fs::rename(&temp_path, &path).map_err(at)?;
     Ok(start)
 }

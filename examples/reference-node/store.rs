@@ -11,7 +11,7 @@ use rustix::fs::{FlockOperation, flock};
 use tokio::sync::oneshot;
 
 use crate::record::{self, Entries, Entry, Record};
-use crate::say::say;
+use crate::say::log;
 
 /// The data format of a normal release, and the one that the `changes-format` fault writes.
 pub const FORMAT: u32 = 1;
@@ -143,25 +143,25 @@ fn lock(directory: &Path) -> Result<File, String> {
 }
 
 fn load(path: &Path, bytes: &[u8], format: u32) -> Result<Entries, String> {
-    let at = |what: String| format!("cannot open {}: {what}", path.display());
-    let found = record::format_of(bytes).map_err(at)?;
+    let at = |message: String| format!("cannot open {}: {message}", path.display());
+    let found = record::parse_format(bytes).map_err(at)?;
     if found > format {
         return Err(at(format!(
             "it has format {found}, this release reads up to format {format}"
         )));
     }
     let content = record::replay(bytes).map_err(at)?;
-    if content.good_len < bytes.len() {
-        say(&format!(
+    if content.valid_len < bytes.len() {
+        log(&format!(
             "{}: cutting off a torn tail of {} bytes",
             path.display(),
-            bytes.len() - content.good_len
+            bytes.len() - content.valid_len
         ));
         let file = OpenOptions::new()
             .write(true)
             .open(path)
             .map_err(|source| at(source.to_string()))?;
-        file.set_len(content.good_len as u64)
+        file.set_len(content.valid_len as u64)
             .map_err(|source| at(source.to_string()))?;
         file.sync_all().map_err(|source| at(source.to_string()))?;
     }
@@ -171,22 +171,22 @@ fn load(path: &Path, bytes: &[u8], format: u32) -> Result<Entries, String> {
 fn format_on_disk(path: &Path) -> Result<u32, String> {
     let bytes =
         fs::read(path).map_err(|source| format!("cannot read {}: {source}", path.display()))?;
-    record::format_of(&bytes)
+    record::parse_format(&bytes)
 }
 
 /// Atomically replaces the data file with one that contains only `entries`.
 fn compact(directory: &Path, format: u32, entries: &Entries) -> Result<(), String> {
     let path = directory.join("data.log");
-    let aside = directory.join("data.log.new");
+    let temp_path = directory.join("data.log.new");
     let mut bytes = record::header(format).into_bytes();
     for entry in entries.values() {
         bytes.extend(record::encode(&Record::Set(entry.clone()))?);
     }
     let result = (|| {
-        let mut file = File::create(&aside)?;
+        let mut file = File::create(&temp_path)?;
         file.write_all(&bytes)?;
         file.sync_all()?;
-        fs::rename(&aside, &path)?;
+        fs::rename(&temp_path, &path)?;
         File::open(directory)?.sync_all()
     })();
     result.map_err(|source: std::io::Error| format!("cannot save {}: {source}", path.display()))
@@ -209,9 +209,9 @@ fn write_loop(mut file: File, queue: &mpsc::Receiver<Job>, entries: &RwLock<Entr
             })
             .and_then(|bytes: Vec<u8>| file.write_all(&bytes).map_err(|source| source.to_string()))
             .and_then(|()| file.sync_data().map_err(|source| source.to_string()));
-        if let Err(what) = written {
-            say(&format!(
-                "the data file cannot be written: {what}; stopping"
+        if let Err(message) = written {
+            log(&format!(
+                "the data file cannot be written: {message}; stopping"
             ));
             std::process::exit(EXIT_IO);
         }

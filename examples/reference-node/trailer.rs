@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 
 const MAGIC: &[u8; 16] = b"reference-node/1";
 const DIGEST_LEN: u64 = 32;
-const FOOT_LEN: u64 = 4 + DIGEST_LEN + 16;
+const FOOTER_LEN: u64 = 4 + DIGEST_LEN + 16;
 
 /// A real trailer holds a version, a fault and a few node IDs, and is far smaller than this.
 const RELEASE_LEN_MAX: u64 = 64 * 1024;
@@ -46,7 +46,7 @@ pub struct Release {
 
 impl Release {
     /// Returns a release without a fault.
-    pub fn sound(version: &str) -> Self {
+    pub fn without_fault(version: &str) -> Self {
         Self {
             version: version.to_owned(),
             fault: "none".to_owned(),
@@ -60,24 +60,26 @@ impl Release {
 #[derive(Debug)]
 pub enum Error {
     Io {
-        doing: &'static str,
+        operation: &'static str,
         path: String,
         source: io::Error,
     },
     Damaged {
         path: String,
-        what: String,
+        reason: String,
     },
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Io { doing, path, .. } => write!(f, "{doing} {path} failed"),
-            Self::Damaged { path, what } => {
+            Self::Io {
+                operation, path, ..
+            } => write!(f, "{operation} {path} failed"),
+            Self::Damaged { path, reason } => {
                 write!(
                     f,
-                    "the trailer of {path} is damaged: {what}; mint the file again"
+                    "the trailer of {path} is damaged: {reason}; mint the file again"
                 )
             }
         }
@@ -100,14 +102,14 @@ impl std::error::Error for Error {
 /// busy". Multithreaded callers should use the `mint` subcommand instead.
 pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result<(), Error> {
     let json = serde_json::to_vec(release).map_err(|source| Error::Io {
-        doing: "encoding the release for",
+        operation: "encoding the release for",
         path: name(out),
         source: source.into(),
     })?;
-    let at = |doing: &'static str, path: &Path| {
+    let at = |operation: &'static str, path: &Path| {
         let path = name(path);
         move |source| Error::Io {
-            doing,
+            operation,
             path,
             source,
         }
@@ -121,7 +123,7 @@ pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result
         .write(true)
         .open(out)
         .map_err(at("opening", out))?;
-    let body_len = without_sections(&file, body_len).map_err(at("shortening", out))?;
+    let body_len = strip_sections(&file, body_len).map_err(at("shortening", out))?;
     file.set_len(body_len)
         .map_err(at("cutting the old trailer off", out))?;
     file.set_len(body_len.max(size_min))
@@ -129,13 +131,13 @@ pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result
     file.seek(SeekFrom::End(0)).map_err(at("seeking in", out))?;
     let length = u32::try_from(json.len()).map_err(|_| Error::Damaged {
         path: name(out),
-        what: "the release is too large".to_owned(),
+        reason: "the release is too large".to_owned(),
     })?;
-    let mut foot = json.clone();
-    foot.extend_from_slice(&length.to_le_bytes());
-    foot.extend_from_slice(&Sha256::digest(&json));
-    foot.extend_from_slice(MAGIC);
-    file.write_all(&foot)
+    let mut footer = json.clone();
+    footer.extend_from_slice(&length.to_le_bytes());
+    footer.extend_from_slice(&Sha256::digest(&json));
+    footer.extend_from_slice(MAGIC);
+    file.write_all(&footer)
         .map_err(at("writing the trailer of", out))?;
     file.sync_all().map_err(at("syncing", out))
 }
@@ -144,7 +146,7 @@ pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result
 /// where the caller truncates the file.
 ///
 /// Tests copy and hash releases constantly, and two thirds of the binary is debug information.
-fn without_sections(file: &File, length: u64) -> io::Result<u64> {
+fn strip_sections(file: &File, length: u64) -> io::Result<u64> {
     let mut header = [0; 64];
     file.read_exact_at(&mut header, 0)?;
     if !header.starts_with(b"\x7fELF\x02\x01") {
@@ -170,7 +172,10 @@ fn without_sections(file: &File, length: u64) -> io::Result<u64> {
 /// Reads the release from the binary at `path`. Without a trailer, it has no fault and the version
 /// `0.0.0-unminted`.
 pub fn read(path: &Path) -> Result<Release, Error> {
-    Ok(locate(path)?.map_or_else(|| Release::sound(VERSION_UNMINTED), |(_, release)| release))
+    Ok(locate(path)?.map_or_else(
+        || Release::without_fault(VERSION_UNMINTED),
+        |(_, release)| release,
+    ))
 }
 
 fn body_len(path: &Path) -> Result<u64, Error> {
@@ -179,7 +184,7 @@ fn body_len(path: &Path) -> Result<u64, Error> {
         None => fs::metadata(path)
             .map(|metadata| metadata.len())
             .map_err(|source| Error::Io {
-                doing: "reading the metadata of",
+                operation: "reading the metadata of",
                 path: name(path),
                 source,
             }),
@@ -188,26 +193,26 @@ fn body_len(path: &Path) -> Result<u64, Error> {
 
 /// Returns the trailer's offset and contents, or `None` if the file has no trailer.
 fn locate(path: &Path) -> Result<Option<(u64, Release)>, Error> {
-    let at = |doing: &'static str| {
+    let at = |operation: &'static str| {
         move |source| Error::Io {
-            doing,
+            operation,
             path: name(path),
             source,
         }
     };
-    let damaged = |what: &str| Error::Damaged {
+    let damaged = |reason: &str| Error::Damaged {
         path: name(path),
-        what: what.to_owned(),
+        reason: reason.to_owned(),
     };
     let mut file = File::open(path).map_err(at("opening"))?;
     let total = file.seek(SeekFrom::End(0)).map_err(at("seeking in"))?;
-    let Some(foot_at) = total.checked_sub(FOOT_LEN) else {
+    let Some(footer_offset) = total.checked_sub(FOOTER_LEN) else {
         return Ok(None);
     };
     let mut length = [0; 4];
     let mut digest = [0; DIGEST_LEN as usize];
     let mut magic = [0; MAGIC.len()];
-    file.seek(SeekFrom::Start(foot_at))
+    file.seek(SeekFrom::Start(footer_offset))
         .map_err(at("seeking in"))?;
     for part in [&mut length[..], &mut digest[..], &mut magic[..]] {
         file.read_exact(part)
@@ -220,7 +225,7 @@ fn locate(path: &Path) -> Result<Option<(u64, Release)>, Error> {
     if length > RELEASE_LEN_MAX {
         return Err(damaged("its length is impossible"));
     }
-    let body_len = foot_at
+    let body_len = footer_offset
         .checked_sub(length)
         .ok_or_else(|| damaged("it is longer than the file"))?;
     file.seek(SeekFrom::Start(body_len))

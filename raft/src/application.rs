@@ -119,7 +119,7 @@ pub struct Applied {
     /// `last_applied`.
     pub rows: Vec<Row>,
     /// Prunes the journal: deletes its rows before this key, before `rows` are written.
-    pub journal_from: Option<Vec<u8>>,
+    pub journal_prune_before: Option<Vec<u8>>,
     /// Deletes the journal's rows from this key on, before `rows` are written.
     pub journal_truncate: Option<Vec<u8>>,
 }

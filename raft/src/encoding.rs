@@ -12,19 +12,19 @@ const NESTING_MAX: usize = 64;
 
 /// Reserved up front, because an empty buffer would be reallocated six times before it holds a
 /// typical record.
-const USUAL_BYTES: usize = 1_000;
+const INITIAL_CAPACITY: usize = 1_000;
 
 /// Encodes with field names.
 pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    encode_over(&mut bytes, value)?;
+    encode_into(&mut bytes, value)?;
     Ok(bytes)
 }
 
 /// Like `encode`, but reuses `bytes` and overwrites its contents.
-pub(crate) fn encode_over<T: Serialize>(bytes: &mut Vec<u8>, value: &T) -> io::Result<()> {
+pub(crate) fn encode_into<T: Serialize>(bytes: &mut Vec<u8>, value: &T) -> io::Result<()> {
     bytes.clear();
-    bytes.reserve(USUAL_BYTES);
+    bytes.reserve(INITIAL_CAPACITY);
     rmp_serde::encode::write_named(bytes, value).map_err(io::Error::other)
 }
 

@@ -21,7 +21,7 @@ openraft::declare_raft_types!(
         NodeId = u64,
         Node = Node,
         Term = u64,
-        LeaderId = Leader,
+        LeaderId = LeaderId,
         AsyncRuntime = crate::platform::Runtime,
         ErrorSource = anyerror::AnyError,
 );
@@ -31,14 +31,14 @@ pub(crate) type EntryPayload = openraft::alias::EntryPayloadOf<Types>;
 pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
 pub(crate) type Vote = openraft::alias::VoteOf<Types>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
-pub(crate) type ImageMeta = openraft::alias::SnapshotMetaOf<Types>;
+pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
 /// The handle to openraft's core task.
 pub(crate) type Raft = openraft::Raft<Types, crate::store::StateMachine>;
 pub(crate) type RaftMembership = openraft::Membership<u64, Node>;
 
 /// Identifies the candidate or leader that a vote is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leader {
+pub struct LeaderId {
     term: u64,
     node: u64,
 }
@@ -46,13 +46,13 @@ pub struct Leader {
 /// Identifies a leader elected by a quorum. It includes the member ID, so that every log ID names
 /// the entry's proposer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Elected {
+pub struct CommittedLeaderId {
     pub(crate) term: u64,
     pub(crate) node: u64,
 }
 
 /// Two candidates in the same term are unordered, so neither vote overrides the other (Raft §5.2).
-impl PartialOrd for Leader {
+impl PartialOrd for LeaderId {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         match self.term.cmp(&other.term) {
             Ordering::Equal if self.node == other.node => Some(Ordering::Equal),
@@ -63,22 +63,22 @@ impl PartialOrd for Leader {
 }
 
 /// An elected leader overrides the candidates of its term.
-impl PartialOrd<Elected> for Leader {
-    fn partial_cmp(&self, other: &Elected) -> Option<Ordering> {
+impl PartialOrd<CommittedLeaderId> for LeaderId {
+    fn partial_cmp(&self, other: &CommittedLeaderId) -> Option<Ordering> {
         Some(self.term.cmp(&other.term).then(Ordering::Less))
     }
 }
 
-impl PartialEq<Elected> for Leader {
-    fn eq(&self, _other: &Elected) -> bool {
+impl PartialEq<CommittedLeaderId> for LeaderId {
+    fn eq(&self, _other: &CommittedLeaderId) -> bool {
         false
     }
 }
 
-impl RaftLeaderId for Leader {
+impl RaftLeaderId for LeaderId {
     type Term = u64;
     type NodeId = u64;
-    type Committed = Elected;
+    type Committed = CommittedLeaderId;
 
     fn new(term: u64, node: u64) -> Self {
         Self { term, node }
@@ -92,21 +92,21 @@ impl RaftLeaderId for Leader {
         &self.node
     }
 
-    fn to_committed(&self) -> Elected {
-        Elected {
+    fn to_committed(&self) -> CommittedLeaderId {
+        CommittedLeaderId {
             term: self.term,
             node: self.node,
         }
     }
 }
 
-impl fmt::Display for Leader {
+impl fmt::Display for LeaderId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "T{}-N{}", self.term, self.node)
     }
 }
 
-impl fmt::Display for Elected {
+impl fmt::Display for CommittedLeaderId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "T{}-N{}", self.term, self.node)
     }
@@ -114,7 +114,7 @@ impl fmt::Display for Elected {
 
 /// The serialized form of a log ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Position {
+pub(crate) struct LogIdRecord {
     pub(crate) term: u64,
     pub(crate) leader: u64,
     pub(crate) index: u64,
@@ -122,7 +122,7 @@ pub(crate) struct Position {
 
 /// The serialized form of a vote. `committed` is true once a quorum has granted it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Ballot {
+pub(crate) struct VoteRecord {
     pub(crate) term: u64,
     pub(crate) node: u64,
     pub(crate) committed: bool,
@@ -130,14 +130,14 @@ pub(crate) struct Ballot {
 
 /// The serialized form of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Record {
-    pub(crate) at: Position,
-    pub(crate) body: Body,
+pub(crate) struct EntryRecord {
+    pub(crate) at: LogIdRecord,
+    pub(crate) body: PayloadRecord,
 }
 
 /// The serialized form of an entry's payload. `FirstOfTerm` is openraft's blank entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Body {
+pub(crate) enum PayloadRecord {
     FirstOfTerm,
     Normal(Payload),
     Membership(Membership),
@@ -145,19 +145,19 @@ pub(crate) enum Body {
 
 /// A membership and the log ID of the entry that set it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Configured {
-    pub(crate) at: Option<Position>,
+pub(crate) struct MembershipRecord {
+    pub(crate) at: Option<LogIdRecord>,
     pub(crate) membership: Membership,
 }
 
 /// The last log ID and the membership that a Raft snapshot or the stored state includes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Covered {
-    pub(crate) last: Option<Position>,
-    pub(crate) configured: Configured,
+pub(crate) struct SnapshotMetaRecord {
+    pub(crate) last: Option<LogIdRecord>,
+    pub(crate) configured: MembershipRecord,
 }
 
-impl From<LogId> for Position {
+impl From<LogId> for LogIdRecord {
     fn from(id: LogId) -> Self {
         Self {
             term: id.leader_id.term,
@@ -167,10 +167,10 @@ impl From<LogId> for Position {
     }
 }
 
-impl From<Position> for LogId {
-    fn from(at: Position) -> Self {
+impl From<LogIdRecord> for LogId {
+    fn from(at: LogIdRecord) -> Self {
         LogId::new(
-            Elected {
+            CommittedLeaderId {
                 term: at.term,
                 node: at.leader,
             },
@@ -179,7 +179,7 @@ impl From<Position> for LogId {
     }
 }
 
-impl From<Vote> for Ballot {
+impl From<Vote> for VoteRecord {
     fn from(vote: Vote) -> Self {
         Self {
             term: vote.leader_id.term,
@@ -189,10 +189,10 @@ impl From<Vote> for Ballot {
     }
 }
 
-impl From<Ballot> for Vote {
-    fn from(ballot: Ballot) -> Self {
+impl From<VoteRecord> for Vote {
+    fn from(ballot: VoteRecord) -> Self {
         Vote {
-            leader_id: Leader {
+            leader_id: LeaderId {
                 term: ballot.term,
                 node: ballot.node,
             },
@@ -201,12 +201,14 @@ impl From<Ballot> for Vote {
     }
 }
 
-impl From<Entry> for Record {
+impl From<Entry> for EntryRecord {
     fn from(entry: Entry) -> Self {
         let body = match entry.payload {
-            EntryPayload::Blank => Body::FirstOfTerm,
-            EntryPayload::Normal(payload) => Body::Normal(payload),
-            EntryPayload::Membership(membership) => Body::Membership(from_raft(&membership)),
+            EntryPayload::Blank => PayloadRecord::FirstOfTerm,
+            EntryPayload::Normal(payload) => PayloadRecord::Normal(payload),
+            EntryPayload::Membership(membership) => {
+                PayloadRecord::Membership(from_raft(&membership))
+            }
         };
         Self {
             at: entry.log_id.into(),
@@ -215,14 +217,14 @@ impl From<Entry> for Record {
     }
 }
 
-impl TryFrom<Record> for Entry {
+impl TryFrom<EntryRecord> for Entry {
     type Error = io::Error;
 
-    fn try_from(record: Record) -> io::Result<Self> {
+    fn try_from(record: EntryRecord) -> io::Result<Self> {
         let payload = match record.body {
-            Body::FirstOfTerm => EntryPayload::Blank,
-            Body::Normal(payload) => EntryPayload::Normal(payload),
-            Body::Membership(membership) => EntryPayload::Membership(to_raft(membership)?),
+            PayloadRecord::FirstOfTerm => EntryPayload::Blank,
+            PayloadRecord::Normal(payload) => EntryPayload::Normal(payload),
+            PayloadRecord::Membership(membership) => EntryPayload::Membership(to_raft(membership)?),
         };
         Ok(Entry {
             log_id: record.at.into(),
@@ -231,19 +233,19 @@ impl TryFrom<Record> for Entry {
     }
 }
 
-impl From<&StoredMembership> for Configured {
+impl From<&StoredMembership> for MembershipRecord {
     fn from(stored: &StoredMembership) -> Self {
         Self {
-            at: (*stored.log_id()).map(Position::from),
+            at: (*stored.log_id()).map(LogIdRecord::from),
             membership: from_raft(stored.membership()),
         }
     }
 }
 
-impl TryFrom<Configured> for StoredMembership {
+impl TryFrom<MembershipRecord> for StoredMembership {
     type Error = io::Error;
 
-    fn try_from(configured: Configured) -> io::Result<Self> {
+    fn try_from(configured: MembershipRecord) -> io::Result<Self> {
         Ok(StoredMembership::new(
             configured.at.map(LogId::from),
             to_raft(configured.membership)?,
@@ -251,20 +253,20 @@ impl TryFrom<Configured> for StoredMembership {
     }
 }
 
-impl From<&ImageMeta> for Covered {
-    fn from(meta: &ImageMeta) -> Self {
+impl From<&SnapshotMeta> for SnapshotMetaRecord {
+    fn from(meta: &SnapshotMeta) -> Self {
         Self {
-            last: meta.last_log_id.map(Position::from),
-            configured: Configured::from(&meta.last_membership),
+            last: meta.last_log_id.map(LogIdRecord::from),
+            configured: MembershipRecord::from(&meta.last_membership),
         }
     }
 }
 
-impl TryFrom<Covered> for ImageMeta {
+impl TryFrom<SnapshotMetaRecord> for SnapshotMeta {
     type Error = io::Error;
 
-    fn try_from(covered: Covered) -> io::Result<Self> {
-        Ok(ImageMeta {
+    fn try_from(covered: SnapshotMetaRecord) -> io::Result<Self> {
+        Ok(SnapshotMeta {
             last_log_id: covered.last.map(LogId::from),
             last_membership: covered.configured.try_into()?,
         })

@@ -8,7 +8,7 @@ use std::time::Duration;
 use openraft::{Instant, RaftMetrics, ServerState};
 
 use crate::application::{Membership, Node};
-use crate::network::leads_alone;
+use crate::network::is_sole_voter_leader;
 use crate::types::{Types, from_raft};
 
 /// This member's Raft status at one point in time. Creating it copies the metrics and sends no
@@ -65,7 +65,7 @@ pub struct Replication {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Participation {
     /// The member has just started and is checking its store against its peers.
-    Asking,
+    Verifying,
     /// The check passed. The member votes and acknowledges entries.
     Full,
     /// The store is older than what the member has already acknowledged. Participating could lose
@@ -86,15 +86,15 @@ pub struct Progress {
 impl ConsensusView {
     /// `applied` comes from the store, because openraft updates its metrics only after the proposer
     /// has received its reply.
-    pub(crate) fn of(metrics: &RaftMetrics<Types>, applied: Option<u64>) -> Self {
+    pub(crate) fn from_metrics(metrics: &RaftMetrics<Types>, applied: Option<u64>) -> Self {
         let membership = from_raft(metrics.membership_config.membership());
         let joint = membership.voters.len() > 1;
-        let heard = metrics.heartbeat.as_ref();
+        let last_contact = metrics.heartbeat.as_ref();
         let replication = metrics.replication.iter().flatten();
         let others = replication.filter(|(id, _)| **id != metrics.id);
         // openraft tracks only acknowledgements from other members, and a sole voter gets none.
         let acked = metrics.last_quorum_acked.map(|at| at.elapsed());
-        let quorum_ack_age = if leads_alone(metrics) {
+        let quorum_ack_age = if is_sole_voter_leader(metrics) {
             Some(Duration::ZERO)
         } else {
             acked
@@ -103,7 +103,7 @@ impl ConsensusView {
             id: metrics.id,
             leader: metrics.current_leader,
             term: metrics.current_term,
-            role: Role::of(metrics),
+            role: Role::from_metrics(metrics),
             voters: membership.voter_ids(),
             learners: membership.learner_ids(),
             nodes: membership.nodes,
@@ -114,13 +114,16 @@ impl ConsensusView {
             quorum_ack_age,
             replication: others
                 .map(|(id, matched)| {
-                    let heard = heard.and_then(|heard| heard.get(id)).copied().flatten();
+                    let last_contact = last_contact
+                        .and_then(|last_contact| last_contact.get(id))
+                        .copied()
+                        .flatten();
                     let matched = matched.map(|id| id.index);
                     (
                         *id,
                         Replication {
                             matched,
-                            last_contact_age: heard.map(|at| at.elapsed()),
+                            last_contact_age: last_contact.map(|at| at.elapsed()),
                         },
                     )
                 })
@@ -146,7 +149,7 @@ impl ConsensusView {
 impl fmt::Display for Participation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Asking => "this member is checking its store against its peers",
+            Self::Verifying => "this member is checking its store against its peers",
             Self::Full => "this member is participating in Raft",
             Self::Outdated => "this member's store was restored from an older copy",
         })
@@ -154,7 +157,7 @@ impl fmt::Display for Participation {
 }
 
 impl Role {
-    fn of(metrics: &RaftMetrics<Types>) -> Self {
+    fn from_metrics(metrics: &RaftMetrics<Types>) -> Self {
         match metrics.state {
             ServerState::Learner => Self::Learner,
             ServerState::Follower => Self::Follower,
@@ -166,12 +169,12 @@ impl Role {
 }
 
 impl Progress {
-    pub(crate) fn of(metrics: &RaftMetrics<Types>, applied: Option<u64>) -> Self {
+    pub(crate) fn from_metrics(metrics: &RaftMetrics<Types>, applied: Option<u64>) -> Self {
         Self {
             applied,
             leader: metrics.current_leader,
             term: metrics.current_term,
-            role: Role::of(metrics),
+            role: Role::from_metrics(metrics),
             running: metrics.running_state.is_ok(),
         }
     }
@@ -187,11 +190,11 @@ mod tests {
         metrics.state = ServerState::Leader;
         let membership = RaftMembership::new_with_defaults(vec![voters], [1, 2]);
         metrics.membership_config = StoredMembership::new(None, membership).into();
-        ConsensusView::of(&metrics, None)
+        ConsensusView::from_metrics(&metrics, None)
     }
 
     #[test]
-    fn a_leader_needs_no_acknowledgement_only_when_it_votes_alone() {
+    fn only_a_sole_voter_leads_without_acknowledgements() {
         assert!(leader_of([1].into()).leads_within(Duration::ZERO));
         assert!(!leader_of([1, 2].into()).leads_within(Duration::from_secs(60)));
         assert!(!leader_of([2].into()).leads_within(Duration::from_secs(60)));

@@ -13,18 +13,18 @@ use aegis_updates_server::config::load::load;
 
 /// Runs a `config` subcommand. `check_host` reports problems with the files and users that a valid
 /// configuration refers to.
-pub fn run(verb: &ConfigVerb, beyond: fn(&Config) -> Vec<String>) -> Exit {
-    match verb {
+pub fn run(subcommand: &ConfigVerb, check_host: fn(&Config) -> Vec<String>) -> Exit {
+    match subcommand {
         ConfigVerb::Example => {
             term::data(EXAMPLE.trim_end());
             Exit::Reached
         }
-        ConfigVerb::Check { config } => judged(config, false, beyond),
-        ConfigVerb::Show { config } => judged(config, true, beyond),
+        ConfigVerb::Check { config } => check_file(config, false, check_host),
+        ConfigVerb::Show { config } => check_file(config, true, check_host),
     }
 }
 
-fn judged(path: &Path, show: bool, beyond: fn(&Config) -> Vec<String>) -> Exit {
+fn check_file(path: &Path, show: bool, check_host: fn(&Config) -> Vec<String>) -> Exit {
     let mut config = match load(path, std::env::vars()) {
         Ok(config) => config,
         Err(error) => {
@@ -34,7 +34,7 @@ fn judged(path: &Path, show: bool, beyond: fn(&Config) -> Vec<String>) -> Exit {
     };
     let mut problems: Vec<_> = check(&config).iter().map(ToString::to_string).collect();
     if problems.is_empty() && !show {
-        problems = beyond(&config);
+        problems = check_host(&config);
     }
     if show {
         config.hide_secrets();

@@ -9,13 +9,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use aegis_updates_api::Done;
-use aegis_updates_api::cache::{Cached, Invalidate, Keep, path};
+use aegis_updates_api::WriteOutcome;
+use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue, path};
 use aegis_updates_api::client::Client;
 use aegis_updates_api::cluster::Cluster;
-use aegis_updates_api::plans::ShownPlan;
+use aegis_updates_api::plans::PlanResponse;
 use aegis_updates_api::snapshots::{
-    ProposeSnapshot, ShownSnapshot, Snapshot, SnapshotStatus, Snapshots,
+    ProposeSnapshot, Snapshot, SnapshotStatus, Snapshots, StateSnapshotResponse,
 };
 /// Of all records, as every member finds it for itself.
 pub use aegis_updates_core::base::digest::Digest as Hash32;
@@ -167,8 +167,8 @@ impl MaintenanceService {
                 format!("too many state snapshots are pending ({pending}); wait for one to finish");
             return Err(Error::new("too_many_snapshots", detail));
         }
-        let client = self.client()?.because(format!("for {authority}"));
-        let proposed: ShownSnapshot = client.post("/snapshots", &body).await?;
+        let client = self.client()?.with_reason(format!("for {authority}"));
+        let proposed: StateSnapshotResponse = client.post("/snapshots", &body).await?;
         *self.proposed.lock().unwrap_or_else(PoisonError::into_inner) = Some(proposed.snapshot.id);
         Ok(())
     }
@@ -253,7 +253,9 @@ impl MaintenanceService {
             epoch: epoch_floor.0,
         };
         let client = self.client()?;
-        client.post::<Done>("/cache/invalidations", &body).await?;
+        client
+            .post::<WriteOutcome>("/cache/invalidations", &body)
+            .await?;
         Ok(())
     }
 
@@ -269,11 +271,13 @@ impl MaintenanceService {
     }
 
     pub async fn cache_set(&self, key: &str, value: Vec<u8>, epoch: Epoch) -> Result<(), Error> {
-        let body = Keep {
+        let body = PutCacheValue {
             value: value.into(),
             epoch: epoch.0,
         };
-        self.client()?.put::<Done>(&path(key), &body).await?;
+        self.client()?
+            .put::<WriteOutcome>(&path(key), &body)
+            .await?;
         Ok(())
     }
 
@@ -286,8 +290,8 @@ impl MaintenanceService {
         source(key.to_owned()).await
     }
 
-    async fn cached(&self, key: &str) -> Result<Cached, Error> {
-        Ok(self.client()?.get_confirmed(&path(key)).await?)
+    async fn cached(&self, key: &str) -> Result<CachedValue, Error> {
+        Ok(self.client()?.get_linearizable(&path(key)).await?)
     }
 
     pub async fn upgrade_status(&self) -> Result<UpgradeStatus, Error> {
@@ -295,7 +299,7 @@ impl MaintenanceService {
         let cluster: Cluster = client.get("/cluster").await?;
         let mut active_upgrades = Vec::new();
         for live in cluster.live_plans {
-            let ShownPlan { plan, .. } = client.get(&format!("/plans/{live}")).await?;
+            let PlanResponse { plan, .. } = client.get(&format!("/plans/{live}")).await?;
             let (ready_count, total_devices) = (plan.ready_count(), plan.nodes.len());
             active_upgrades.push(ActiveUpgrade {
                 version: plan.version.unwrap_or_default(),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_api::plans::{CreatePlan, Execute, PlanWritten};
+use aegis_updates_api::plans::{CreatePlan, Execute, PlanWriteResponse};
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
 /// What becomes of the work that clients have under way.
@@ -136,7 +136,7 @@ impl OtaManager {
             })),
             ..CreatePlan::of(Kind::Update)
         };
-        let written: PlanWritten = client.post("/plan", &body).await?;
+        let written: PlanWriteResponse = client.post("/plan", &body).await?;
         let plan = written.plan.id().to_string();
         if incompatible || self.config.soft_fork_auto_activate {
             let body = Execute {
@@ -144,7 +144,7 @@ impl OtaManager {
                 revision: None,
                 basis: None,
             };
-            let _: PlanWritten = client.post("/execute", &body).await?;
+            let _: PlanWriteResponse = client.post("/execute", &body).await?;
         }
         Ok(SessionCompatibilityPlan {
             plan,

@@ -17,18 +17,20 @@ use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
 use aegis_updates_core::state_machine::commands::{
     AbortSnapshot, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change, ChangeSettings,
     ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan, FormCluster, HoldRolls,
-    InvalidateCache, KeepMetadata, KeepScope, KeepUpload, LabelNode, LiftQuarantine,
-    OpenMembership, OverrideGate, PausePlan, ProposeSnapshot, PruneJournal, QuarantineRelease,
-    RaiseVersion, ReleaseHold, ReleaseSlot, ReplaceAdmin, ReplaceAuthority, RestoreBackups,
-    RestoreRecords, ResumePlan, RetryNode, RevokeToken, RollBackPlan, RotateToken, ScheduleRolls,
-    Settings, SkipNode, TrustRepository, UndrainNode,
+    InvalidateCache, LabelNode, LiftQuarantine, OpenMembership, OverrideGate, PausePlan,
+    ProposeSnapshot, PruneJournal, PutScope, QuarantineRelease, RaiseVersion, RecordUpload,
+    ReleaseHold, ReleaseSlot, ReplaceAdmin, RestoreBackups, RestoreState, ResumePlan, RetryNode,
+    RevokeToken, RollBackPlan, RotateToken, ScheduleRolls, Settings, SkipNode, StartCaRotation,
+    TrustRepository, UndrainNode, UpdateMetadata,
 };
 use aegis_updates_testbed::in_process::rig::ME;
-use aegis_updates_testbed::in_process::scene::{join_token, joiner, name, repository, spec, token};
+use aegis_updates_testbed::in_process::scene::{
+    join_token, joiner, node_name, repository, spec, token,
+};
 
 use super::sweep::{PLANS, nodes};
 
-pub fn of_operators() -> Vec<Command> {
+pub fn operator_commands() -> Vec<Command> {
     let mut commands = vec![
         Command::CreatePlan(spec(None, Strategy::default())),
         Command::CreatePlan(spec(Some(&[]), Strategy::default())),
@@ -37,7 +39,7 @@ pub fn of_operators() -> Vec<Command> {
         token("viewer-1", "another", Permission::Join),
         join_token("join", Digest::of(b"join")),
         Command::LabelNode(LabelNode {
-            node: name(2),
+            node: node_name(2),
             set: vec!["role=replica".parse().unwrap()],
             remove: Vec::new(),
         }),
@@ -69,7 +71,11 @@ pub fn of_operators() -> Vec<Command> {
         }
         commands.push(Command::CancelPlan(CancelPlan { plan }));
         commands.push(RestoreBackups { plan }.into());
-        for nodes in [None, Some([name(2)].into()), Some([name(9)].into())] {
+        for nodes in [
+            None,
+            Some([node_name(2)].into()),
+            Some([node_name(9)].into()),
+        ] {
             commands.push(Command::RollBackPlan(RollBackPlan {
                 plan,
                 nodes,
@@ -118,7 +124,7 @@ fn edits(plan: PlanId) -> [Command; 3] {
     })
 }
 
-pub fn of_releases() -> Vec<Command> {
+pub fn release_commands() -> Vec<Command> {
     let mut repository = repository();
     let revocation = Revocation {
         version: "1.1.0".to_owned(),
@@ -137,7 +143,7 @@ pub fn of_releases() -> Vec<Command> {
     metadata.versions.timestamp = 1;
     metadata.revoked.insert(sha256, revocation);
     let metadata = metadata.clone();
-    let keep = Command::KeepMetadata(KeepMetadata { metadata });
+    let keep = Command::UpdateMetadata(UpdateMetadata { metadata });
     let window = "daily 00:00-00:00".parse().ok();
     let schedule = Command::ScheduleRolls(ScheduleRolls {
         window,
@@ -146,10 +152,10 @@ pub fn of_releases() -> Vec<Command> {
     vec![trust, quarantine, keep, lift, schedule]
 }
 
-pub fn of_membership() -> Vec<Command> {
+pub fn membership_commands() -> Vec<Command> {
     let founder = FormCluster {
         cluster: "another".to_owned(),
-        node: name(1),
+        node: node_name(1),
         member: ME,
         address: String::new(),
         api: String::new(),
@@ -178,7 +184,7 @@ pub fn of_membership() -> Vec<Command> {
         }),
     ];
     commands.extend([true, false].map(|done| Command::CloseMembership(CloseMembership { done })));
-    commands.push(Command::ReplaceAuthority(ReplaceAuthority {
+    commands.push(Command::StartCaRotation(StartCaRotation {
         certificate_pem: String::new(),
         authority: Digest::of(b"new"),
     }));
@@ -210,7 +216,7 @@ pub fn of_membership() -> Vec<Command> {
 }
 
 /// Commands for state snapshots, restores, approvals, scopes, holds and other shared cluster state.
-pub fn of_several() -> Vec<Command> {
+pub fn shared_state_commands() -> Vec<Command> {
     let mut commands = Vec::new();
     let snapshot = SnapshotId(1);
     commands.extend([
@@ -221,12 +227,12 @@ pub fn of_several() -> Vec<Command> {
         }),
         Command::ApproveSnapshot(ApproveSnapshot {
             snapshot,
-            node: name(1),
+            node: node_name(1),
             found: Digest::of(b"records"),
             signed: None,
         }),
         Command::AbortSnapshot(AbortSnapshot { snapshot }),
-        Command::RestoreRecords(RestoreRecords {
+        Command::RestoreState(RestoreState {
             cluster: "lost".to_owned(),
             epoch: 1,
             rows: Vec::new(),
@@ -241,16 +247,16 @@ pub fn of_several() -> Vec<Command> {
         Command::PruneJournal(PruneJournal {
             chain: Digest::of(b"nothing"),
         }),
-        Command::KeepScope(KeepScope {
+        Command::PutScope(PutScope {
             scope: Scope {
-                name: name(2),
-                nodes: [name(2)].into(),
+                name: node_name(2),
+                nodes: [node_name(2)].into(),
                 approvers: ["nobody".to_owned()].into(),
                 rollback: None,
             },
         }),
-        Command::DropScope(DropScope { name: name(2) }),
-        Command::KeepUpload(KeepUpload {
+        Command::DropScope(DropScope { name: node_name(2) }),
+        Command::RecordUpload(RecordUpload {
             release: spec(None, Strategy::default()).release.unwrap(),
         }),
         Command::HoldRolls(HoldRolls { ttl_ms: 1 }),
@@ -259,7 +265,7 @@ pub fn of_several() -> Vec<Command> {
             of: None,
         }),
         Command::UndrainNode(UndrainNode {
-            node: name(2),
+            node: node_name(2),
             after_ms: 0,
         }),
         Command::InvalidateCache(InvalidateCache {

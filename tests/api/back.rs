@@ -2,29 +2,29 @@
 
 use aegis_updates_api::plan::Plan;
 use aegis_updates_core::fleet::intent::PermitKind;
-use aegis_updates_core::fleet::observation::{Answer, Database, Report};
+use aegis_updates_core::fleet::observation::{Database, IntentResult, Report};
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::{
     AcceptPermit, CancelPlan, Command, ExecutePlan, RollBackPlan,
 };
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
-use aegis_updates_testbed::in_process::scene::{PLAN, name, old, spec};
+use aegis_updates_testbed::in_process::scene::{PLAN, node_name, old_binary, spec};
 
-use super::http::{Ask, Case, steer};
+use super::http::{ApiRequest, Case, plan_action};
 
 pub async fn nothing_to_roll_back() -> Case {
     let rig = Rig::pending().await;
-    rig.must(ME, Command::CancelPlan(CancelPlan { plan: PLAN }))
+    rig.must_apply(ME, Command::CancelPlan(CancelPlan { plan: PLAN }))
         .await;
-    (rig, steer("rollback"))
+    (rig, plan_action("rollback"))
 }
 
 /// A cluster whose plan has completed, because every node already ran the new binary.
 async fn completed() -> Rig {
     let rig = Rig::running().await;
     let new = spec(None, Strategy::default()).release.unwrap().binary();
-    let runs = Database {
+    let database = Database {
         digest: Some(new.digest),
         installed: Some(new.digest),
         version: Some(new.version),
@@ -32,46 +32,47 @@ async fn completed() -> Rig {
         drained: false,
     };
     for number in 1..=3 {
-        let rollback_target = old();
+        let rollback_target = old_binary();
         let preflight = Report::Preflight { rollback_target };
-        rig.see(number, runs.clone(), preflight).await;
-        let there = Report::Answered {
-            answer: Answer::AlreadyThere,
+        rig.commit_report(number, database.clone(), preflight).await;
+        let already_updated = Report::Answered {
+            answer: IntentResult::AlreadyThere,
             acted: false,
         };
-        rig.see(number, runs.clone(), there).await;
+        rig.commit_report(number, database.clone(), already_updated)
+            .await;
     }
     rig
 }
 
 pub async fn no_backup() -> Case {
-    (completed().await, steer("restore"))
+    (completed().await, plan_action("restore"))
 }
 
 pub async fn rolled_again() -> Case {
     let rig = completed().await;
-    rig.create(spec(None, Strategy::default())).await;
+    rig.create_plan(spec(None, Strategy::default())).await;
     let execute = ExecutePlan {
         plan: "p-2".parse().unwrap(),
         revision: None,
         basis: None,
     };
-    rig.must(ME, execute.into()).await;
-    let rollback_target = old();
-    rig.see(
+    rig.must_apply(ME, execute.into()).await;
+    let rollback_target = old_binary();
+    rig.commit_report(
         2,
         rig.node(2).database.clone(),
         Report::Preflight { rollback_target },
     )
     .await;
-    (rig, steer("restore"))
+    (rig, plan_action("restore"))
 }
 
 /// Tries to roll back `p-2`, which is itself the cancelled rollback of a completed plan.
 pub async fn took_back() -> Case {
     let rig = completed().await;
     let (plan, nodes) = (PLAN, None);
-    rig.must(
+    rig.must_apply(
         ME,
         Command::RollBackPlan(RollBackPlan {
             plan,
@@ -81,33 +82,37 @@ pub async fn took_back() -> Case {
     )
     .await;
     let plan = "p-2".parse().unwrap();
-    rig.must(ME, Command::CancelPlan(CancelPlan { plan })).await;
-    (rig, Ask::post("/plans/p-2/rollback", serde_json::json!({})))
+    rig.must_apply(ME, Command::CancelPlan(CancelPlan { plan }))
+        .await;
+    (
+        rig,
+        ApiRequest::post("/plans/p-2/rollback", serde_json::json!({})),
+    )
 }
 
 pub async fn past_no_return() -> Case {
-    let rig = Rig::of(3).await;
-    let mut asked = spec(None, Strategy::default());
-    asked.release.as_mut().unwrap().irreversible = true;
-    rig.create(asked).await;
-    rig.execute().await;
+    let rig = Rig::with_nodes(3).await;
+    let mut plan_spec = spec(None, Strategy::default());
+    plan_spec.release.as_mut().unwrap().irreversible = true;
+    rig.create_plan(plan_spec).await;
+    rig.execute_plan().await;
     rig.stage().await;
-    rig.must(ME, rig.grant(2, &[1, 2, 3]).into()).await;
+    rig.must_apply(ME, rig.grant(2, &[1, 2, 3]).into()).await;
     for kind in [PermitKind::Drain, PermitKind::Restart] {
-        let (node, permit) = (name(2), rig.permit(kind, 1));
-        rig.must(rig.node(2).member, AcceptPermit { node, permit }.into())
+        let (node, permit) = (node_name(2), rig.permit(kind, 1));
+        rig.must_apply(rig.node(2).member, AcceptPermit { node, permit }.into())
             .await;
     }
-    (rig, steer("rollback"))
+    (rig, plan_action("rollback"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_way_back_that_has_ended_does_not_offer_its_own_rollback() {
+async fn finished_rollback_does_not_suggest_another_rollback() {
     let rig = completed().await;
     let state = rig.state();
     let mut plan = state.plans[&PLAN].clone();
     assert_eq!(Plan::of(&plan, &state).next, ["rollback p-1"]);
     plan.kind = Kind::Rollback;
     assert_eq!(Plan::of(&plan, &state).next, [""; 0]);
-    rig.end().await;
+    rig.shutdown().await;
 }

@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
 
 /// The exit code and output of a CLI run.
-struct Ended {
+struct CliOutput {
     status: i32,
     out: String,
     err: String,
@@ -48,11 +48,11 @@ impl Operator {
         command
     }
 
-    async fn run(&self, arguments: &[&str], environment: &[(&str, &str)]) -> Ended {
+    async fn run(&self, arguments: &[&str], environment: &[(&str, &str)]) -> CliOutput {
         let mut command = self.command(arguments, environment);
         let output = tokio::task::spawn_blocking(move || command.output());
         let output = output.await.unwrap().unwrap();
-        Ended {
+        CliOutput {
             status: output.status.code().unwrap(),
             out: String::from_utf8(output.stdout).unwrap(),
             err: String::from_utf8(output.stderr).unwrap(),
@@ -68,38 +68,45 @@ impl Operator {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secret_comes_from_a_file_or_the_environment_and_the_nearer_one_counts() {
-    let rig = Rig::of(1).await;
+async fn token_sources_follow_precedence_order() {
+    let rig = Rig::with_nodes(1).await;
     let operator = Operator::new(&rig);
-    let who = ["token", "whoami", "-o", "name"];
-    let nobody = operator.run(&who, &[]).await;
-    assert_eq!(nobody.status, 4, "{}", nobody.err);
-    assert!(nobody.err.contains("AEGIS_UPDATES_TOKEN"), "{}", nobody.err);
+    let whoami = ["token", "whoami", "-o", "name"];
+    let anonymous = operator.run(&whoami, &[]).await;
+    assert_eq!(anonymous.status, 4, "{}", anonymous.err);
+    assert!(
+        anonymous.err.contains("AEGIS_UPDATES_TOKEN"),
+        "{}",
+        anonymous.err
+    );
 
     let context = operator.file("context.token", &secret_of(Role::Viewer));
     let contexts = format!(
         "current = \"here\"\n[contexts.here]\nendpoints = []\ntoken_file = \"{context}\"\n"
     );
     operator.file(".config/aegis-updates/cli.toml", &contexts);
-    assert_eq!(operator.run(&who, &[]).await.out, "token viewer-1\n");
+    assert_eq!(operator.run(&whoami, &[]).await.out, "token viewer-1\n");
 
     let secret = secret_of(Role::Operator);
     let given = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
-    assert_eq!(operator.run(&who, &given).await.out, "token operator-1\n");
+    assert_eq!(
+        operator.run(&whoami, &given).await.out,
+        "token operator-1\n"
+    );
     let empty = [("AEGIS_UPDATES_TOKEN", "")];
-    assert_eq!(operator.run(&who, &empty).await.out, "token viewer-1\n");
+    assert_eq!(operator.run(&whoami, &empty).await.out, "token viewer-1\n");
 
     let file = operator.file("admin.token", &format!("{}\n", secret_of(Role::Admin)));
     let both = [given[0], ("AEGIS_UPDATES_TOKEN_FILE", file.as_str())];
-    assert_eq!(operator.run(&who, &both).await.out, "token admin-1\n");
-    let flag = [&who[..], &["--token-file", file.as_str()]].concat();
+    assert_eq!(operator.run(&whoami, &both).await.out, "token admin-1\n");
+    let flag = [&whoami[..], &["--token-file", file.as_str()]].concat();
     assert_eq!(operator.run(&flag, &given).await.out, "token admin-1\n");
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_way_to_fail_has_its_own_status_and_says_what_to_do() {
-    let rig = Rig::of(1).await;
+async fn failures_have_expected_exit_codes_and_messages() {
+    let rig = Rig::with_nodes(1).await;
     let operator = Operator::new(&rig);
     let secret = secret_of(Role::Viewer);
     let viewer = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
@@ -120,11 +127,15 @@ async fn every_way_to_fail_has_its_own_status_and_says_what_to_do() {
         (&["watch"], 2, "no plan exists yet"),
         (&["cluster", "remove", "node-1"], 3, "--yes"),
     ];
-    for (arguments, status, says) in cases {
-        let ended = operator.run(arguments, &viewer).await;
-        assert_eq!(ended.status, status, "{arguments:?}: {}", ended.err);
-        assert!(ended.err.contains(says), "{arguments:?}: {}", ended.err);
-        assert_eq!(ended.out, "", "{arguments:?}");
+    for (arguments, status, expected_text) in cases {
+        let result = operator.run(arguments, &viewer).await;
+        assert_eq!(result.status, status, "{arguments:?}: {}", result.err);
+        assert!(
+            result.err.contains(expected_text),
+            "{arguments:?}: {}",
+            result.err
+        );
+        assert_eq!(result.out, "", "{arguments:?}");
     }
     let whole = operator
         .run(&["cluster", "show", "-o", "json"], &viewer)
@@ -132,28 +143,28 @@ async fn every_way_to_fail_has_its_own_status_and_says_what_to_do() {
     assert_eq!(whole.status, 0, "{}", whole.err);
     let whole: serde_json::Value = serde_json::from_str(&whole.out).unwrap();
     assert_eq!(whole["leader"], "node-1");
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_that_is_left_says_that_the_plan_goes_on() {
+async fn detached_watch_reports_plan_still_running() {
     let rig = Rig::running().await;
     let operator = Operator::new(&rig);
     let secret = secret_of(Role::Viewer);
     let viewer = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
-    let late = operator.run(&["watch", "--timeout", "1s"], &viewer).await;
-    assert_eq!(late.status, 6, "{}", late.err);
+    let timed_out = operator.run(&["watch", "--timeout", "1s"], &viewer).await;
+    assert_eq!(timed_out.status, 6, "{}", timed_out.err);
     assert!(
-        late.err.contains("the plan is still running"),
+        timed_out.err.contains("the plan is still running"),
         "{}",
-        late.err
+        timed_out.err
     );
 
     // Without a plan ID, `watch` selects the active plan, even if a newer one is pending.
-    rig.create(spec(None, Strategy::default())).await;
+    rig.create_plan(spec(None, Strategy::default())).await;
     let mut command = operator.command(&["watch"], &viewer);
     command.stdout(Stdio::null()).stderr(Stdio::piped());
-    let left = tokio::task::spawn_blocking(move || {
+    let interrupted = tokio::task::spawn_blocking(move || {
         let mut child = command.spawn().unwrap();
         let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
         // Past events are printed immediately. Wait for the first, then send Ctrl-C.
@@ -163,7 +174,7 @@ async fn a_watch_that_is_left_says_that_the_plan_goes_on() {
         let rest: Vec<_> = lines.map(Result::unwrap).collect();
         (child.wait().unwrap(), first, rest.join("\n"))
     });
-    let (status, first, rest) = left.await.unwrap();
+    let (status, first, rest) = interrupted.await.unwrap();
     assert!(first.contains("plan p-1"), "{first}");
     assert_eq!(status.code(), Some(6), "{rest}");
     assert!(
@@ -171,12 +182,12 @@ async fn a_watch_that_is_left_says_that_the_plan_goes_on() {
         "{rest}"
     );
     assert!(rest.contains("watch p-1"), "{rest}");
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_that_goes_away_early_is_no_error() {
-    let rig = Rig::of(1).await;
+async fn closed_output_pipe_is_not_an_error() {
+    let rig = Rig::with_nodes(1).await;
     let operator = Operator::new(&rig);
     let secret = secret_of(Role::Viewer);
     let viewer = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
@@ -189,7 +200,7 @@ async fn a_reader_that_goes_away_early_is_no_error() {
     for arguments in cases {
         for close_errors in [false, true] {
             let mut command = operator.command(arguments, &viewer);
-            let ended = tokio::task::spawn_blocking(move || {
+            let result = tokio::task::spawn_blocking(move || {
                 let (reader, writer) = std::io::pipe().unwrap();
                 drop(reader);
                 command.stdout(writer.try_clone().unwrap());
@@ -200,23 +211,23 @@ async fn a_reader_that_goes_away_early_is_no_error() {
                 };
                 let mut child = command.spawn().unwrap();
                 drop(command);
-                let mut said = String::new();
+                let mut stderr = String::new();
                 if let Some(mut errors) = child.stderr.take() {
-                    errors.read_to_string(&mut said).unwrap();
+                    errors.read_to_string(&mut stderr).unwrap();
                 }
-                (child.wait().unwrap(), said)
+                (child.wait().unwrap(), stderr)
             });
-            let (status, said) = ended.await.unwrap();
+            let (status, stderr) = result.await.unwrap();
             let expected = if arguments[0] == "plan" { 3 } else { 0 };
-            assert_eq!(status.code(), Some(expected), "{arguments:?}: {said}");
-            assert!(!said.contains("panicked"), "{arguments:?}: {said}");
+            assert_eq!(status.code(), Some(expected), "{arguments:?}: {stderr}");
+            assert!(!stderr.contains("panicked"), "{arguments:?}: {stderr}");
         }
     }
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn journal_night_newest_first_filtered_and_page_by_page() {
+async fn journal_list_sorts_filters_and_paginates() {
     let rig = Rig::running().await;
     let operator = Operator::new(&rig);
     let admin = secret_of(Role::Admin);
@@ -227,9 +238,9 @@ async fn journal_night_newest_first_filtered_and_page_by_page() {
 
     let list = async |more: &[&str]| {
         let arguments = [&["journal", "list"], more].concat();
-        let ended = operator.run(&arguments, &admin).await;
-        assert_eq!(ended.status, 0, "{}", ended.err);
-        ended
+        let result = operator.run(&arguments, &admin).await;
+        assert_eq!(result.status, 0, "{}", result.err);
+        result
     };
     let listed = list(&[]).await;
     let lines: Vec<_> = listed.out.lines().collect();
@@ -279,11 +290,11 @@ async fn journal_night_newest_first_filtered_and_page_by_page() {
         "{}",
         whole.out
     );
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_export_of_the_journal_shows_what_was_changed_in_it() {
+async fn journal_verify_detects_modified_export() {
     let rig = Rig::running().await;
     let operator = Operator::new(&rig);
     let secret = secret_of(Role::Viewer);
@@ -301,11 +312,11 @@ async fn an_export_of_the_journal_shows_what_was_changed_in_it() {
     assert_eq!(whole.status, 0, "{}", whole.err);
     let chain = rig.state().head.journal.chain.to_string();
     assert!(whole.out.contains(&chain), "{}", whole.out);
-    let kept = operator.run(&["journal", "verify"], &viewer).await;
+    let stored = operator.run(&["journal", "verify"], &viewer).await;
     assert!(
-        kept.status == 0 && kept.out.contains(&chain),
+        stored.status == 0 && stored.out.contains(&chain),
         "{}",
-        kept.err
+        stored.err
     );
 
     let changed = export.out.replacen("\"operator\"", "\"viewer\"", 1);
@@ -313,16 +324,16 @@ async fn an_export_of_the_journal_shows_what_was_changed_in_it() {
     let missing = export.out.replacen(&format!("{second}\n"), "", 1);
     for (name, text) in [("changed", changed), ("missing", missing)] {
         assert_ne!(text, export.out);
-        let ended = verify(name, &text).await;
-        assert_eq!(ended.status, 3, "{name}: {}", ended.err);
-        assert!(ended.err.contains("was modified"), "{}", ended.err);
+        let result = verify(name, &text).await;
+        assert_eq!(result.status, 3, "{name}: {}", result.err);
+        assert!(result.err.contains("was modified"), "{}", result.err);
     }
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_follows_the_journal_or_the_cache_reads_what_comes() {
-    let rig = Rig::of(1).await;
+async fn journal_and_cache_follow_print_new_events() {
+    let rig = Rig::with_nodes(1).await;
     let operator = Operator::new(&rig);
     let secret = secret_of(Role::Viewer);
     let viewer = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
@@ -335,9 +346,10 @@ async fn who_follows_the_journal_or_the_cache_reads_what_comes() {
         // The command gives no sign that it has subscribed, so keep writing until it prints a line.
         for epoch in numbers.by_ref() {
             let (name, keys) = (format!("new-{epoch}"), vec!["new-key".to_owned()]);
-            rig.must(ME, token(&name, &name, Permission::Role(Role::Viewer)))
+            rig.must_apply(ME, token(&name, &name, Permission::Role(Role::Viewer)))
                 .await;
-            rig.must(ME, InvalidateCache { keys, epoch }.into()).await;
+            rig.must_apply(ME, InvalidateCache { keys, epoch }.into())
+                .await;
             tokio::time::sleep(Duration::from_millis(300)).await;
             if reading.is_finished() {
                 break;
@@ -348,33 +360,33 @@ async fn who_follows_the_journal_or_the_cache_reads_what_comes() {
         child.wait().unwrap();
         assert!(first.contains(expected), "{first}");
     }
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_may_not_send_a_file_is_told_so() {
-    let rig = Rig::of(1).await;
+async fn unauthorized_upload_reports_forbidden() {
+    let rig = Rig::with_nodes(1).await;
     let operator = Operator::new(&rig);
     let file = operator.file("program", &"x".repeat(12 << 20));
     let secret = secret_of(Role::Viewer);
-    let person = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
+    let environment = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
     for _ in 0..5 {
-        let ended = operator
-            .run(&["roll", "1.1.0", "--file", &file], &person)
+        let result = operator
+            .run(&["roll", "1.1.0", "--file", &file], &environment)
             .await;
-        assert_eq!(ended.status, 4, "{}", ended.err);
-        assert!(ended.err.contains("(forbidden)"), "{}", ended.err);
+        assert_eq!(result.status, 4, "{}", result.err);
+        assert!(result.err.contains("(forbidden)"), "{}", result.err);
     }
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 /// `--yes` must not start a roll if the preview reports that the nodes cannot be updated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn yes_anyway_is_no_answer_to_a_red_preview_and_leaves_nothing_behind() {
-    let rig = Rig::of(1).await;
+async fn yes_flag_does_not_override_failed_preview() {
+    let rig = Rig::with_nodes(1).await;
     let operator = Operator::new(&rig);
     let secret = secret_of(Role::Operator);
-    let person = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
+    let environment = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
     let sha256 = "0".repeat(64);
     let roll = ["roll", "1.1.0", "--url", "https://ok.example/x"];
     let roll = [
@@ -382,10 +394,16 @@ async fn yes_anyway_is_no_answer_to_a_red_preview_and_leaves_nothing_behind() {
         &["--sha256", &sha256, "--allow-downtime", "--yes"],
     ]
     .concat();
-    let ended = operator.run(&roll, &person).await;
-    assert_eq!(ended.status, 3, "{}", ended.err);
-    assert!(ended.err.contains("cannot be rolled now"), "{}", ended.err);
-    let plans = operator.run(&["plan", "list", "-o", "name"], &person).await;
+    let result = operator.run(&roll, &environment).await;
+    assert_eq!(result.status, 3, "{}", result.err);
+    assert!(
+        result.err.contains("cannot be rolled now"),
+        "{}",
+        result.err
+    );
+    let plans = operator
+        .run(&["plan", "list", "-o", "name"], &environment)
+        .await;
     assert_eq!((plans.status, plans.out.trim()), (0, ""), "{}", plans.err);
-    rig.end().await;
+    rig.shutdown().await;
 }

@@ -9,7 +9,7 @@ use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
 use aegis_updates_core::decision::decide::decide;
 use aegis_updates_core::fleet::intent::{Permit, PermitKind};
-use aegis_updates_core::fleet::observation::{Answer, Database, Observation, Rejoin, Report};
+use aegis_updates_core::fleet::observation::{Database, IntentResult, Observation, Rejoin, Report};
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::strategy::Strategy;
@@ -21,12 +21,14 @@ use aegis_updates_server::control::machine::encode_submission;
 use aegis_updates_server::control::service::Service as _;
 use aegis_updates_server::control::snapshots;
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
-use aegis_updates_testbed::in_process::scene::{healthy, old, secret_of, spec, submission};
+use aegis_updates_testbed::in_process::scene::{
+    healthy_database, old_binary, secret_of, spec, submission,
+};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::http::Ask;
+use super::http::ApiRequest;
 
 const STEPS: [Step; 7] = [
     Step::BackingUp,
@@ -42,37 +44,37 @@ const NODES: u64 = 1_000;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Drives rolls on a `Rig` by acting as the leader's loop and as every host.
-pub struct Roll {
+pub struct SimulatedRoll {
     pub rig: Rig,
     log_bytes: usize,
-    heard: Instant,
+    last_sampled: Instant,
     /// The duration of each step.
-    pub pace: Duration,
+    pub step_duration: Duration,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn nodes() {
-    let mut few = Roll::of(FEW, Duration::ZERO).await;
-    let mut many = Roll::of(NODES, Duration::ZERO).await;
-    let (mut few_ms, began) = (0.0, cpu_ms());
+    let mut few = SimulatedRoll::new(FEW, Duration::ZERO).await;
+    let mut many = SimulatedRoll::new(NODES, Duration::ZERO).await;
+    let (mut few_ms, started) = (0.0, cpu_ms());
     let plan = many.stage().await;
     // Update the same total number of nodes in both clusters, because a single roll of ten ends
     // before the store first flushes its tables. Interleave the two, because the machine's speed
     // varies.
     for _ in 0..NODES / FEW {
-        let began = cpu_ms();
-        few.play().await;
-        few_ms += cpu_ms() - began;
+        let started = cpu_ms();
+        few.run_to_completion().await;
+        few_ms += cpu_ms() - started;
         for _ in 0..FEW {
-            many.next().await;
+            many.update_next_node().await;
         }
     }
-    let many_ms = cpu_ms() - began - few_ms;
+    let many_ms = cpu_ms() - started - few_ms;
     assert_eq!(many.rig.state().plans[&plan].status, Status::Completed);
     for (nodes, roll, used_ms) in [(FEW, few, few_ms), (NODES, many, many_ms)] {
         let (bytes, cpu_ms) = (roll.log_bytes / NODES as usize, used_ms / NODES as f64);
-        roll.rig.end().await;
+        roll.rig.shutdown().await;
         println!("measure growth: bytes_{nodes}={bytes} cpu_ms_{nodes}={cpu_ms:.2}");
     }
 }
@@ -82,25 +84,29 @@ async fn nodes() {
 #[ignore = "an hour: `cargo xtask measure crowd`"]
 async fn an_hour_with_a_thousand_nodes() {
     let minutes = std::env::var("MINUTES").map_or(60, |minutes| minutes.parse().unwrap());
-    let mut roll = Roll::of(1_000, SECOND * 60 * minutes / 1_000 / STEPS.len() as u32).await;
+    let mut roll =
+        SimulatedRoll::new(1_000, SECOND * 60 * minutes / 1_000 / STEPS.len() as u32).await;
     println!(
         "http://{} with the token {}",
         roll.rig.api,
         secret_of(Role::Operator)
     );
-    roll.play().await;
-    roll.rig.end().await;
+    roll.run_to_completion().await;
+    roll.rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn history() {
-    let rig = Rig::of(3).await;
+    let rig = Rig::with_nodes(3).await;
     let (stop, stopped) = watch::channel(false);
-    let approves = tokio::spawn(snapshots::approve(rig.member_service.clone(), stopped));
+    let approves = tokio::spawn(snapshots::run_approvals(
+        rig.member_service.clone(),
+        stopped,
+    ));
     for plan in (1..=100_000).map(PlanId) {
-        rig.create(spec(None, Strategy::default())).await;
-        rig.must(
+        rig.create_plan(spec(None, Strategy::default())).await;
+        rig.must_apply(
             ME,
             ExecutePlan {
                 plan,
@@ -110,49 +116,52 @@ async fn history() {
             .into(),
         )
         .await;
-        rig.must(ME, CancelPlan { plan }.into()).await;
+        rig.must_apply(ME, CancelPlan { plan }.into()).await;
         while fence(&rig.state()).is_some() {
             tokio::task::yield_now().await;
         }
     }
     drop(stop);
     approves.await.unwrap();
-    let mut took = Vec::new();
+    let mut latencies = Vec::new();
     for _ in 0..1_000 {
-        let began = Instant::now();
-        assert_eq!(Ask::get("/summary").send(&rig.api).await.status, 200);
-        took.push(began.elapsed());
+        let started = Instant::now();
+        assert_eq!(ApiRequest::get("/summary").send(&rig.api).await.status, 200);
+        latencies.push(started.elapsed());
     }
-    took.sort_unstable();
-    let began = Instant::now();
+    latencies.sort_unstable();
+    let started = Instant::now();
     let rig = rig.restart().await;
-    let (status_ms, restart_ms) = (took[990].as_secs_f64() * 1e3, began.elapsed().as_millis());
+    let (status_ms, restart_ms) = (
+        latencies[990].as_secs_f64() * 1e3,
+        started.elapsed().as_millis(),
+    );
     println!("measure growth: status_ms={status_ms:.2} restart_ms={restart_ms}");
-    rig.end().await;
+    rig.shutdown().await;
 }
 
-impl Roll {
-    pub async fn of(nodes: u64, pace: Duration) -> Self {
-        let rig = Rig::of(nodes).await;
+impl SimulatedRoll {
+    pub async fn new(nodes: u64, step_duration: Duration) -> Self {
+        let rig = Rig::with_nodes(nodes).await;
         // Nothing approves state snapshots here, so disable the automatic ones.
         let no_snapshots = ChangeSettings {
             snapshot_every: Some(0),
             ..ChangeSettings::default()
         };
-        rig.must(ME, no_snapshots.into()).await;
-        rig.hear();
+        rig.must_apply(ME, no_snapshots.into()).await;
+        rig.send_health_samples();
         Self {
             rig,
             log_bytes: 0,
-            heard: Instant::now(),
-            pace,
+            last_sampled: Instant::now(),
+            step_duration,
         }
     }
 
-    async fn play(&mut self) {
+    async fn run_to_completion(&mut self) {
         let plan = self.stage().await;
         while self.rig.state().live_plan().is_some() {
-            self.next().await;
+            self.update_next_node().await;
         }
         assert_eq!(self.rig.state().plans[&plan].status, Status::Completed);
     }
@@ -160,11 +169,11 @@ impl Roll {
     /// Starts a plan and stages its release on every node.
     pub async fn stage(&mut self) -> PlanId {
         let names: Vec<NodeName> = self.rig.state().nodes.keys().cloned().collect();
-        self.rig.create(spec(None, Strategy::default())).await;
+        self.rig.create_plan(spec(None, Strategy::default())).await;
         let plan = PlanId(self.rig.state().head.next_plan);
         let (revision, basis) = (None, None);
         self.rig
-            .must(
+            .must_apply(
                 ME,
                 ExecutePlan {
                     plan,
@@ -175,12 +184,16 @@ impl Roll {
             )
             .await;
         for name in &names {
-            let (rollback_target, answer) = (old(), Answer::Staged);
-            self.report(name, healthy(), Report::Preflight { rollback_target })
-                .await;
+            let (rollback_target, answer) = (old_binary(), IntentResult::Staged);
             self.report(
                 name,
-                healthy(),
+                healthy_database(),
+                Report::Preflight { rollback_target },
+            )
+            .await;
+            self.report(
+                name,
+                healthy_database(),
                 Report::Answered {
                     answer,
                     acted: false,
@@ -192,7 +205,7 @@ impl Roll {
     }
 
     /// Updates the node that `decide` selects next.
-    pub async fn next(&mut self) {
+    pub async fn update_next_node(&mut self) {
         let (replica, state) = (self.rig.member_service.replica(), self.rig.state());
         let decided = decide(
             &state,
@@ -205,14 +218,14 @@ impl Roll {
         // part of it.
         drop(state);
         let name = grant.node.clone();
-        self.put(ME, grant.into()).await;
+        self.append(ME, grant.into()).await;
         self.update(&name).await;
     }
 
     async fn update(&mut self, name: &NodeName) {
         let node = self.rig.state().nodes[name].clone();
         let new = spec(None, Strategy::default()).release.unwrap().binary();
-        let mut database = healthy();
+        let mut database = healthy_database();
         for step in STEPS {
             let kind = match step {
                 Step::BackingUp => Some(PermitKind::Drain),
@@ -225,7 +238,7 @@ impl Roll {
                     kind,
                     attempt: 1,
                 };
-                self.put(
+                self.append(
                     node.member,
                     AcceptPermit {
                         node: name.clone(),
@@ -242,11 +255,11 @@ impl Roll {
             }
             self.report(name, database.clone(), Report::Entered(step))
                 .await;
-            if !self.pace.is_zero() {
-                sleep(self.pace).await;
+            if !self.step_duration.is_zero() {
+                sleep(self.step_duration).await;
             }
         }
-        let answer = Answer::Updated {
+        let answer = IntentResult::Updated {
             rejoin: Rejoin::Peers,
         };
         self.report(
@@ -262,23 +275,23 @@ impl Roll {
 
     async fn report(&mut self, name: &NodeName, database: Database, report: Report) {
         let node = self.rig.state().nodes[name].clone();
-        let seen = Observation {
+        let observation = Observation {
             node: node.name,
             generation: node.generation,
             sequence: node.sequence + 1,
             database,
             report,
         };
-        self.put(node.member, seen.into()).await;
+        self.append(node.member, observation.into()).await;
     }
 
     /// Appends a command and counts its bytes. Once per second it also sends health samples and
     /// commits a tick.
-    async fn put(&mut self, member: MemberId, command: Command) {
+    async fn append(&mut self, member: MemberId, command: Command) {
         let mut entries = vec![submission(member, command)];
-        if self.heard.elapsed() >= SECOND {
-            self.heard = Instant::now();
-            self.rig.hear();
+        if self.last_sampled.elapsed() >= SECOND {
+            self.last_sampled = Instant::now();
+            self.rig.send_health_samples();
             let mut tick = submission(ME, Tick { previous_ms: 1 }.into());
             (tick.elapsed_ms, tick.wall_ms) = (1_000, self.rig.member_service.wall_ms());
             entries.push(tick);

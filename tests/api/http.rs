@@ -9,21 +9,22 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::{
     METADATA_SIZE_MAX, PENDING_PLANS_MAX, REASON_LENGTH_MAX, REQUEST_KEYS_MAX,
-    REQUEST_KEYS_OF_ONE_MAX, TOKENS_MAX,
+    REQUEST_KEYS_PER_PRINCIPAL_MAX, TOKENS_MAX,
 };
 use aegis_updates_core::fleet::observation::{Database, Notice, Report};
 use aegis_updates_core::plans::spec::Release;
 use aegis_updates_core::plans::strategy::{OnQuorumLoss, Strategy};
 use aegis_updates_core::releases::quarantine::Revocation;
 use aegis_updates_core::state_machine::commands::{
-    Change, ChangeSettings, ClearDrift, Command, CreateToken, JoinCluster, LoseQuorum,
-    OpenMembership, QuarantineRelease, TrustRepository,
+    Change, ChangeSettings, ClearDrift, Command, CreateToken, JoinCluster, OpenMembership,
+    QuarantineRelease, RecordQuorumLoss, TrustRepository,
 };
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use aegis_updates_testbed::in_process::scene::{
-    PLAN, healthy, join_token, joiner, keyed, name, repository, secret_of, spec, submission, token,
+    PLAN, healthy_database, join_token, joiner, keyed_submission, node_name, repository, secret_of,
+    spec, submission, token,
 };
-use aegis_updates_testbed::support::http::{Answer, request_with};
+use aegis_updates_testbed::support::http::{HttpResponse, request_with_headers};
 use semver::Version;
 use serde_json::{Value, json};
 
@@ -45,7 +46,7 @@ const PREFIX: &str = "/api/v1/updates";
 
 /// An HTTP API request, authenticated with the token of `role`.
 #[derive(Debug, Clone)]
-pub struct Ask {
+pub struct ApiRequest {
     pub method: &'static str,
     pub path: String,
     pub body: Option<Value>,
@@ -53,7 +54,7 @@ pub struct Ask {
     pub role: Option<Role>,
 }
 
-impl Ask {
+impl ApiRequest {
     fn new(method: &'static str, path: &str, body: Option<Value>) -> Self {
         Self {
             method,
@@ -85,7 +86,7 @@ impl Ask {
         self
     }
 
-    pub async fn send(&self, address: &str) -> Answer {
+    pub async fn send(&self, address: &str) -> HttpResponse {
         let bearer = self.role.map(|role| format!("Bearer {}", secret_of(role)));
         let mut headers: Vec<(&str, &str)> = self
             .headers
@@ -95,7 +96,7 @@ impl Ask {
         if let Some(bearer) = &bearer {
             headers.push(("authorization", bearer));
         }
-        let sent = request_with(
+        let sent = request_with_headers(
             self.method,
             address,
             &self.path,
@@ -107,90 +108,104 @@ impl Ask {
 }
 
 /// Builds a valid request to create a plan, with the given fields overridden.
-pub fn plan(changed: Value) -> Ask {
+pub fn plan_request(overrides: Value) -> ApiRequest {
     let mut body = json!({
         "version": "1.1.0",
         "binary_url": "https://ok.example/aegis-1.1.0",
         "sha256": "ab".repeat(32),
     });
-    if let (Some(body), Value::Object(changed)) = (body.as_object_mut(), changed) {
-        body.extend(changed);
+    if let (Some(body), Value::Object(overrides)) = (body.as_object_mut(), overrides) {
+        body.extend(overrides);
     }
-    Ask::post("/plan", body)
+    ApiRequest::post("/plan", body)
 }
 
 /// Builds a request for an action, such as `pause`, on plan `p-1`.
-pub fn steer(act: &str) -> Ask {
-    Ask::post(&format!("/plans/p-1/{act}"), json!({}))
+pub fn plan_action(action: &str) -> ApiRequest {
+    ApiRequest::post(&format!("/plans/p-1/{action}"), json!({}))
 }
 
-fn execute(revision: Option<u64>) -> Ask {
-    Ask::post(
+fn execute(revision: Option<u64>) -> ApiRequest {
+    ApiRequest::post(
         "/execute",
         json!({ "plan_id": "p-1", "revision": revision }),
     )
 }
 
-fn release_slot() -> Ask {
-    let ask = Ask::post("/nodes/node-2/release-slot", json!({}));
-    ask.header("x-reason", "its host is gone")
+fn release_slot() -> ApiRequest {
+    let request = ApiRequest::post("/nodes/node-2/release-slot", json!({}));
+    request.header("x-reason", "its host is gone")
 }
 
-fn promote() -> Ask {
-    Ask::post("/cluster/members/node-2/promote", json!({}))
+fn promote() -> ApiRequest {
+    ApiRequest::post("/cluster/members/node-2/promote", json!({}))
 }
 
-pub type Case = (Rig, Ask);
+pub type Case = (Rig, ApiRequest);
 
 pub async fn unknown_plan() -> Case {
-    (Rig::of(1).await, steer("pause"))
+    (Rig::with_nodes(1).await, plan_action("pause"))
 }
 
 pub async fn unknown_node() -> Case {
-    (Rig::of(3).await, plan(json!({ "nodes": ["node-9"] })))
+    (
+        Rig::with_nodes(3).await,
+        plan_request(json!({ "nodes": ["node-9"] })),
+    )
 }
 
 pub async fn empty_nodes() -> Case {
-    (Rig::of(3).await, plan(json!({ "nodes": [] })))
+    (
+        Rig::with_nodes(3).await,
+        plan_request(json!({ "nodes": [] })),
+    )
 }
 
 pub async fn not_in_plan() -> Case {
-    let rig = Rig::of(3).await;
-    rig.create(spec(Some(&[2]), Strategy::default())).await;
-    rig.execute().await;
-    (rig, steer("nodes/node-3/skip"))
+    let rig = Rig::with_nodes(3).await;
+    rig.create_plan(spec(Some(&[2]), Strategy::default())).await;
+    rig.execute_plan().await;
+    (rig, plan_action("nodes/node-3/skip"))
 }
 
 pub async fn url_not_allowed() -> Case {
     let url = "https://ok.example.evil.com/aegis-1.1.0";
-    (Rig::of(3).await, plan(json!({ "binary_url": url })))
+    (
+        Rig::with_nodes(3).await,
+        plan_request(json!({ "binary_url": url })),
+    )
 }
 
 pub async fn downgrade() -> Case {
-    let rig = Rig::of(3).await;
+    let rig = Rig::with_nodes(3).await;
     let newer = Database {
         version: Some("2.0.0".to_owned()),
-        ..healthy()
+        ..healthy_database()
     };
-    rig.see(3, newer, Report::Noticed(Notice::Changed)).await;
-    (rig, plan(json!({})))
+    rig.commit_report(3, newer, Report::Noticed(Notice::Changed))
+        .await;
+    (rig, plan_request(json!({})))
 }
 
 pub async fn too_far() -> Case {
-    let rig = Rig::of(3).await;
-    let mut asked = spec(None, Strategy::default());
-    asked.release.as_mut().unwrap().upgrades_from = Some(Version::new(1, 0, 0));
-    rig.create(asked).await;
+    let rig = Rig::with_nodes(3).await;
+    let mut plan_spec = spec(None, Strategy::default());
+    plan_spec.release.as_mut().unwrap().upgrades_from = Some(Version::new(1, 0, 0));
+    rig.create_plan(plan_spec).await;
     let older = Database {
         version: Some("0.9.0".to_owned()),
-        ..healthy()
+        ..healthy_database()
     };
-    rig.see(3, older, Report::Noticed(Notice::Changed)).await;
-    (rig, Ask::post("/execute", json!({ "plan_id": "p-1" })))
+    rig.commit_report(3, older, Report::Noticed(Notice::Changed))
+        .await;
+    (
+        rig,
+        ApiRequest::post("/execute", json!({ "plan_id": "p-1" })),
+    )
 }
 
 /// Creates an approver token and makes plans require one approval.
-pub async fn ask_for_approvals(rig: &Rig) {
+pub async fn require_approvals(rig: &Rig) {
     let approver = CreateToken {
         id: "anna".to_owned(),
         hash: Digest::of(b"anna"),
@@ -198,97 +213,110 @@ pub async fn ask_for_approvals(rig: &Rig) {
         ttl_ms: 3_600_000,
         key: Some(vec![1].into()),
     };
-    rig.must(ME, Command::CreateToken(approver)).await;
+    rig.must_apply(ME, Command::CreateToken(approver)).await;
     let settings = ChangeSettings {
         approvals: Some(1),
         ..ChangeSettings::default()
     };
-    rig.must(ME, Command::ChangeSettings(settings)).await;
+    rig.must_apply(ME, Command::ChangeSettings(settings)).await;
 }
 
 pub async fn not_approved() -> Case {
     let rig = Rig::pending().await;
-    ask_for_approvals(&rig).await;
-    (rig, Ask::post("/execute", json!({ "plan_id": "p-1" })))
+    require_approvals(&rig).await;
+    (
+        rig,
+        ApiRequest::post("/execute", json!({ "plan_id": "p-1" })),
+    )
 }
 
 pub async fn too_few_approvers() -> Case {
     let body = json!({ "approvals": 1 });
-    (Rig::of(1).await, Ask::post("/cluster/settings", body))
+    (
+        Rig::with_nodes(1).await,
+        ApiRequest::post("/cluster/settings", body),
+    )
 }
 
 pub async fn not_an_approver() -> Case {
     let body = json!({ "revision": 1, "signature": "AAAA" });
-    let approve = Ask {
+    let approve = ApiRequest {
         role: Some(Role::Approver),
-        ..Ask::post("/plans/p-1/approvals", body)
+        ..ApiRequest::post("/plans/p-1/approvals", body)
     };
     (Rig::pending().await, approve)
 }
 
 pub async fn node_busy() -> Case {
     let rig = Rig::running().await;
-    rig.hear();
-    (rig, Ask::delete("/cluster/members/node-2"))
+    rig.send_health_samples();
+    (rig, ApiRequest::delete("/cluster/members/node-2"))
 }
 
 pub async fn quorum_unsafe() -> Case {
     let strategy = json!({ "max_unavailable": 3, "min_available": 3 });
-    (Rig::of(3).await, plan(json!({ "strategy": strategy })))
+    (
+        Rig::with_nodes(3).await,
+        plan_request(json!({ "strategy": strategy })),
+    )
 }
 
 pub async fn no_second_node() -> Case {
-    (Rig::of(1).await, plan(json!({})))
+    (Rig::with_nodes(1).await, plan_request(json!({})))
 }
 
 pub async fn not_armed() -> Case {
-    let rig = Rig::of(2).await;
+    let rig = Rig::with_nodes(2).await;
     let secret = Digest::of(b"adopted");
-    rig.must(ME, join_token("join-3", secret)).await;
+    rig.must_apply(ME, join_token("join-3", secret)).await;
     let adopted = JoinCluster {
         watched: true,
         ..joiner(3, secret)
     };
-    rig.must(ME, Command::JoinCluster(adopted)).await;
-    (rig, plan(json!({})))
+    rig.must_apply(ME, Command::JoinCluster(adopted)).await;
+    (rig, plan_request(json!({})))
 }
 
 pub async fn drift() -> Case {
-    let rig = Rig::of(3).await;
+    let rig = Rig::with_nodes(3).await;
     let drifted = Database {
         installed: Some(Digest::of(b"another")),
-        ..healthy()
+        ..healthy_database()
     };
-    rig.see(2, drifted, Report::Noticed(Notice::Changed)).await;
-    (rig, plan(json!({})))
+    rig.commit_report(2, drifted, Report::Noticed(Notice::Changed))
+        .await;
+    (rig, plan_request(json!({})))
 }
 
 pub async fn plan_live() -> Case {
     let rig = Rig::running().await;
-    rig.create(spec(None, Strategy::default())).await;
-    (rig, Ask::post("/execute", json!({ "plan_id": "p-2" })))
+    rig.create_plan(spec(None, Strategy::default())).await;
+    (
+        rig,
+        ApiRequest::post("/execute", json!({ "plan_id": "p-2" })),
+    )
 }
 
 pub async fn wrong_status() -> Case {
-    (Rig::pending().await, steer("rollback"))
+    (Rig::pending().await, plan_action("rollback"))
 }
 
 pub async fn wrong_node_status() -> Case {
-    (Rig::running().await, steer("nodes/node-2/retry"))
+    (Rig::running().await, plan_action("nodes/node-2/retry"))
 }
 
 pub async fn not_ready() -> Case {
     let rig = Rig::pending().await;
-    announce(&rig).await;
+    open_membership_change(&rig).await;
     (rig, execute(None))
 }
 
 /// Opens a membership change that is never closed.
-async fn announce(rig: &Rig) {
+async fn open_membership_change(rig: &Rig) {
     let change = Change::Add {
         member: MemberId(9),
     };
-    rig.must(ME, Command::OpenMembership(OpenMembership { change }))
+    rig.must_apply(ME, Command::OpenMembership(OpenMembership { change }))
         .await;
 }
 
@@ -297,30 +325,33 @@ pub async fn revision_mismatch() -> Case {
 }
 
 pub async fn too_many_pending() -> Case {
-    let rig = Rig::of(3).await;
+    let rig = Rig::with_nodes(3).await;
     for _ in 0..PENDING_PLANS_MAX {
-        rig.create(spec(None, Strategy::default())).await;
+        rig.create_plan(spec(None, Strategy::default())).await;
     }
-    (rig, plan(json!({})))
+    (rig, plan_request(json!({})))
 }
 
 pub async fn direction_needed() -> Case {
-    let rig = Rig::of(3).await;
+    let rig = Rig::with_nodes(3).await;
     let strategy = Strategy {
         on_quorum_loss: OnQuorumLoss::Pause,
         ..Strategy::default()
     };
-    rig.create(spec(None, strategy)).await;
-    rig.execute().await;
-    let lost = vec![name(2), name(3)];
-    rig.must(ME, Command::LoseQuorum(LoseQuorum { plan: PLAN, lost }))
-        .await;
-    (rig, steer("resume"))
+    rig.create_plan(spec(None, strategy)).await;
+    rig.execute_plan().await;
+    let lost = vec![node_name(2), node_name(3)];
+    rig.must_apply(
+        ME,
+        Command::RecordQuorumLoss(RecordQuorumLoss { plan: PLAN, lost }),
+    )
+    .await;
+    (rig, plan_action("resume"))
 }
 
 pub async fn host_heard() -> Case {
     let rig = Rig::granted().await;
-    rig.hear();
+    rig.send_health_samples();
     (rig, release_slot())
 }
 
@@ -329,113 +360,124 @@ pub async fn begin_open() -> Case {
 }
 
 pub async fn no_slot() -> Case {
-    (Rig::of(3).await, release_slot())
+    (Rig::with_nodes(3).await, release_slot())
 }
 
 pub async fn key_reused() -> Case {
-    let rig = Rig::of(1).await;
-    let ask = |role| Ask::post("/tokens", json!({ "role": role })).header("idempotency-key", "k");
-    let first = ask("viewer").send(&rig.api).await;
+    let rig = Rig::with_nodes(1).await;
+    let request =
+        |role| ApiRequest::post("/tokens", json!({ "role": role })).header("idempotency-key", "k");
+    let first = request("viewer").send(&rig.api).await;
     assert_eq!(first.status, 201, "{}", first.text());
-    (rig, ask("operator"))
+    (rig, request("operator"))
 }
 
 pub async fn request_table_full() -> Case {
-    let rig = Rig::of(1).await;
-    let clear = || Command::ClearDrift(ClearDrift { node: name(1) });
+    let rig = Rig::with_nodes(1).await;
+    let clear = || Command::ClearDrift(ClearDrift { node: node_name(1) });
     // Each principal may hold only a share of the keys, so filling the table takes several.
-    let somebody = |number: usize| MemberId((number / REQUEST_KEYS_OF_ONE_MAX) as u64 + 1);
+    let principal = |number: usize| MemberId((number / REQUEST_KEYS_PER_PRINCIPAL_MAX) as u64 + 1);
     let keys = (0..REQUEST_KEYS_MAX)
-        .map(|number| keyed(somebody(number), clear(), &format!("k-{number}")));
-    rig.must_all(keys).await;
-    let ask = Ask::post("/nodes/node-1/clear", json!({})).header("idempotency-key", "one-more");
-    (rig, ask)
+        .map(|number| keyed_submission(principal(number), clear(), &format!("k-{number}")));
+    rig.must_apply_all(keys).await;
+    let request =
+        ApiRequest::post("/nodes/node-1/clear", json!({})).header("idempotency-key", "one-more");
+    (rig, request)
 }
 
 pub async fn token_exists() -> Case {
     let body = json!({ "id": "viewer-1", "role": "viewer" });
-    (Rig::of(1).await, Ask::post("/tokens", body))
+    (Rig::with_nodes(1).await, ApiRequest::post("/tokens", body))
 }
 
 pub async fn unknown_token() -> Case {
-    (Rig::of(1).await, Ask::delete("/tokens/nobody"))
+    (
+        Rig::with_nodes(1).await,
+        ApiRequest::delete("/tokens/nobody"),
+    )
 }
 
 pub async fn too_many_tokens() -> Case {
-    let rig = Rig::of(1).await;
-    let had = rig.state().tokens.len();
-    let tokens = (had..TOKENS_MAX).map(|number| {
+    let rig = Rig::with_nodes(1).await;
+    let existing = rig.state().tokens.len();
+    let tokens = (existing..TOKENS_MAX).map(|number| {
         let name = format!("token-{number}");
         submission(ME, token(&name, &name, Permission::Role(Role::Viewer)))
     });
-    rig.must_all(tokens).await;
-    (rig, Ask::post("/tokens", json!({ "role": "viewer" })))
+    rig.must_apply_all(tokens).await;
+    (
+        rig,
+        ApiRequest::post("/tokens", json!({ "role": "viewer" })),
+    )
 }
 
 pub async fn reason_too_long() -> Case {
     let reason = "x".repeat(REASON_LENGTH_MAX + 1);
-    let ask = steer("pause").header("x-reason", &reason);
-    (Rig::running().await, ask)
+    let request = plan_action("pause").header("x-reason", &reason);
+    (Rig::running().await, request)
 }
 
 pub async fn membership_changing() -> Case {
-    let rig = Rig::of(3).await;
-    announce(&rig).await;
+    let rig = Rig::with_nodes(3).await;
+    open_membership_change(&rig).await;
     (rig, promote())
 }
 
 pub async fn slot_held() -> Case {
-    let ask = Ask::post("/cluster/members/node-3/promote", json!({}));
-    (Rig::granted().await, ask)
+    let request = ApiRequest::post("/cluster/members/node-3/promote", json!({}));
+    (Rig::granted().await, request)
 }
 
 pub async fn would_lose_quorum() -> Case {
-    (Rig::of(1).await, Ask::delete("/cluster/members/node-1"))
+    (
+        Rig::with_nodes(1).await,
+        ApiRequest::delete("/cluster/members/node-1"),
+    )
 }
 
 pub async fn voters_full() -> Case {
     (Rig::with_voters_max(2, 1).await, promote())
 }
 
-fn finalize(version: u32) -> Ask {
-    Ask::post("/cluster/finalize", json!({ "version": version }))
+fn finalize(version: u32) -> ApiRequest {
+    ApiRequest::post("/cluster/finalize", json!({ "version": version }))
 }
 
 /// The cluster version cannot be lowered.
 pub async fn cluster_version() -> Case {
-    (Rig::of(1).await, finalize(0))
+    (Rig::with_nodes(1).await, finalize(0))
 }
 
 pub async fn version_unsupported() -> Case {
-    let rig = Rig::of(3).await;
-    rig.hear();
+    let rig = Rig::with_nodes(3).await;
+    rig.send_health_samples();
     (rig, finalize(2))
 }
 
 pub async fn ca_not_replaced() -> Case {
     let own = json!({ "certificate": "none", "key": "none" });
     (
-        Rig::of(1).await,
-        Ask::post("/cluster/ca", json!({ "ca": own })),
+        Rig::with_nodes(1).await,
+        ApiRequest::post("/cluster/ca", json!({ "ca": own })),
     )
 }
 
 pub async fn no_repository() -> Case {
     (
-        Rig::of(1).await,
-        Ask::put("/policies/activation/cluster", json!({ "window": null })),
+        Rig::with_nodes(1).await,
+        ApiRequest::put("/policies/activation/cluster", json!({ "window": null })),
     )
 }
 
 pub async fn metadata_too_large() -> Case {
     let root = "x".repeat(METADATA_SIZE_MAX + 1);
     let body = json!({ "url": repository().url, "root": root });
-    (Rig::of(1).await, Ask::post("/roots", body))
+    (Rig::with_nodes(1).await, ApiRequest::post("/roots", body))
 }
 
 /// A cluster in which the test release is revoked or, if `revoked` is false, quarantined.
-async fn kept(revoked: bool) -> Rig {
-    let rig = Rig::of(3).await;
+async fn with_blocked_release(revoked: bool) -> Rig {
+    let rig = Rig::with_nodes(3).await;
     let Release {
         version, sha256, ..
     } = spec(None, Strategy::default()).release.unwrap();
@@ -446,27 +488,31 @@ async fn kept(revoked: bool) -> Rig {
         let revocation = Revocation { version, reason };
         repository.metadata.revoked.insert(sha256, revocation);
         let trust = Command::TrustRepository(TrustRepository { repository });
-        rig.must(ME, trust).await;
+        rig.must_apply(ME, trust).await;
     } else {
         let quarantine = QuarantineRelease { sha256, version };
-        rig.must(ME, Command::QuarantineRelease(quarantine)).await;
+        rig.must_apply(ME, Command::QuarantineRelease(quarantine))
+            .await;
     }
     rig
 }
 
 pub async fn quarantined() -> Case {
     let sha256 = Digest::of(b"new").to_string();
-    (kept(false).await, plan(json!({ "sha256": sha256 })))
+    (
+        with_blocked_release(false).await,
+        plan_request(json!({ "sha256": sha256 })),
+    )
 }
 
 pub async fn revoked() -> Case {
     let path = "/quarantine/1.1.0";
-    let lift = Ask::delete(path).header("x-reason", "please");
-    (kept(true).await, lift)
+    let lift = ApiRequest::delete(path).header("x-reason", "please");
+    (with_blocked_release(true).await, lift)
 }
 
 pub async fn not_quarantined() -> Case {
     let rig = Rig::pending().await;
-    let lift = Ask::delete("/quarantine/1.1.0").header("x-reason", "please");
+    let lift = ApiRequest::delete("/quarantine/1.1.0").header("x-reason", "please");
     (rig, lift)
 }

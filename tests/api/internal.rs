@@ -27,17 +27,17 @@ pub async fn term_not_open() -> Case {
 
 pub async fn term_already_open() -> Case {
     let open = entry(ME, Command::OpenTerm(OpenTerm { idle_ms: Some(1) }));
-    (Rig::of(1).await, open)
+    (Rig::with_nodes(1).await, open)
 }
 
 pub async fn not_the_leader() -> Case {
     let tick = entry(MemberId(2), Command::Tick(Tick { previous_ms: 1 }));
-    (Rig::of(3).await, tick)
+    (Rig::with_nodes(3).await, tick)
 }
 
 /// The request was authenticated before its token was revoked, but is appended afterwards.
 pub async fn token_revoked() -> Case {
-    let (rig, id, role) = (Rig::of(1).await, "olga".to_owned(), Role::Admin);
+    let (rig, id, role) = (Rig::with_nodes(1).await, "olga".to_owned(), Role::Admin);
     let token = |id: &str| {
         Command::CreateToken(CreateToken {
             id: id.to_owned(),
@@ -74,10 +74,10 @@ pub async fn gate_shut() -> Case {
 
 pub async fn membership_not_open() -> Case {
     let close = entry(ME, Command::CloseMembership(CloseMembership { done: true }));
-    (Rig::of(1).await, close)
+    (Rig::with_nodes(1).await, close)
 }
 
 /// An entry that no version can decode.
 pub async fn internal() -> Case {
-    (Rig::of(1).await, Vec::new())
+    (Rig::with_nodes(1).await, Vec::new())
 }

@@ -10,34 +10,34 @@ use aegis_updates_server::http::kind::Kind;
 use aegis_updates_server::http::middleware::limiter::Limiter;
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use aegis_updates_testbed::in_process::scene::{repository, secret_of, spec};
-use aegis_updates_testbed::support::http::Answer;
+use aegis_updates_testbed::support::http::HttpResponse;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::direct::program;
-use super::http::{Ask, plan};
+use super::direct::artifact_request;
+use super::http::{ApiRequest, plan_request};
 
 /// How a test triggers an error kind.
-enum Way {
+enum Trigger {
     /// Send this request.
-    Ask(Ask),
+    Request(ApiRequest),
     /// Send a request to pause a plan that ends with these raw bytes, which a normal client would
     /// not send.
     Raw(&'static [u8]),
     /// Request the web page under an unknown host name.
-    Stranger,
+    UnknownHost,
     /// Exceed the principal's rate limit.
-    Often,
+    RateLimit,
     /// Open one more event stream than a member serves.
-    Crowd,
+    WatcherLimit,
 }
 
 macro_rules! kinds {
     ($($kind:ident $status:literal $way:expr;)*) => {
         const ALL: &[Kind] = &[$(Kind::$kind),*];
 
-        fn case(kind: Kind) -> (u16, Way) {
+        fn case(kind: Kind) -> (u16, Trigger) {
             match kind {
                 $(Kind::$kind => ($status, $way),)*
             }
@@ -45,78 +45,78 @@ macro_rules! kinds {
     };
 }
 
-fn ask(ask: Ask) -> Way {
-    Way::Ask(ask)
+fn request(request: ApiRequest) -> Trigger {
+    Trigger::Request(request)
 }
 
-fn path(path: &str) -> Way {
-    ask(Ask::get(path))
+fn path(path: &str) -> Trigger {
+    request(ApiRequest::get(path))
 }
 
-fn token(body: Value) -> Way {
-    ask(Ask::post("/tokens", body))
+fn token(body: Value) -> Trigger {
+    request(ApiRequest::post("/tokens", body))
 }
 
-fn pause() -> Ask {
-    Ask::post("/plans/p-1/pause", json!({}))
+fn pause() -> ApiRequest {
+    ApiRequest::post("/plans/p-1/pause", json!({}))
 }
 
 kinds! {
     UnknownRoute 404 path("/nowhere");
-    MethodNotAllowed 405 ask(Ask::delete("/plan"));
+    MethodNotAllowed 405 request(ApiRequest::delete("/plan"));
     MalformedPath 400 path("/nodes/%FF");
-    BodyTooLarge 413 ask(Ask::post("/plan", json!("x".repeat(1 << 20))));
-    BodyTooSlow 408 Way::Raw(b"content-length: 9\r\n\r\n{");
-    Unauthorized 401 ask(Ask { role: None, ..Ask::get("/whoami") });
-    Forbidden 403 ask(Ask { role: Some(Role::Viewer), ..pause() });
-    UnknownHost 403 Way::Stranger;
+    BodyTooLarge 413 request(ApiRequest::post("/plan", json!("x".repeat(1 << 20))));
+    BodyTooSlow 408 Trigger::Raw(b"content-length: 9\r\n\r\n{");
+    Unauthorized 401 request(ApiRequest { role: None, ..ApiRequest::get("/whoami") });
+    Forbidden 403 request(ApiRequest { role: Some(Role::Viewer), ..pause() });
+    UnknownHost 403 Trigger::UnknownHost;
     NoArtifact 404 path(&format!("/artifacts/{}", "0".repeat(64)));
-    BeyondTheEnd 416 ask(program().header("range", "bytes=99-"));
+    BeyondTheEnd 416 request(artifact_request().header("range", "bytes=99-"));
     NoSuchRelease 404 path("/releases/9.9.9");
-    NoPlanMeant 409 ask(Ask::post("/scopes/payments/rollback", json!({})));
+    NoPlanMeant 409 request(ApiRequest::post("/scopes/payments/rollback", json!({})));
     NoLog 404 path("/nodes/node-1/logs");
-    RateLimited 429 Way::Often;
-    TooManyWatchers 429 Way::Crowd;
+    RateLimited 429 Trigger::RateLimit;
+    TooManyWatchers 429 Trigger::WatcherLimit;
     UnknownParameter 400 path("/plans?colour=red");
     DuplicateParameter 400 path("/plans?limit=1&limit=2");
     MalformedParameter 400 path("/plans?limit=0");
-    MalformedBody 400 ask(Ask::post("/plan", json!([1, 2])));
-    UnknownField 400 ask(plan(json!({ "surprise": 1 })));
-    UnknownRelease 422 ask(Ask::post("/plan", json!({ "version": "9.9.9" })));
-    NoDigest 422 ask(Ask::post(
+    MalformedBody 400 request(ApiRequest::post("/plan", json!([1, 2])));
+    UnknownField 400 request(plan_request(json!({ "surprise": 1 })));
+    UnknownRelease 422 request(ApiRequest::post("/plan", json!({ "version": "9.9.9" })));
+    NoDigest 422 request(ApiRequest::post(
         "/plan",
         json!({ "version": "1.0.0", "binary_url": "https://ok.example/x" })
     ));
-    BeingFetched 503 ask(plan(json!({ "binary_url": "https://ok.example/x.zip" })));
-    MalformedReason 400 Way::Raw(b"x-reason: \xff\r\ncontent-length: 2\r\n\r\n{}");
-    ReasonRequired 400 ask(Ask::post("/nodes/node-1/release-slot", json!({})));
-    MalformedIdempotencyKey 400 ask(pause().header("idempotency-key", "a b"));
-    MalformedRevision 400 ask(
-        Ask::post("/execute", json!({ "plan_id": "p-1" })).header("if-match", "new")
+    BeingFetched 503 request(plan_request(json!({ "binary_url": "https://ok.example/x.zip" })));
+    MalformedReason 400 Trigger::Raw(b"x-reason: \xff\r\ncontent-length: 2\r\n\r\n{}");
+    ReasonRequired 400 request(ApiRequest::post("/nodes/node-1/release-slot", json!({})));
+    MalformedIdempotencyKey 400 request(pause().header("idempotency-key", "a b"));
+    MalformedRevision 400 request(
+        ApiRequest::post("/execute", json!({ "plan_id": "p-1" })).header("if-match", "new")
     );
     MalformedName 400 path("/nodes/..%2F..");
-    DuplicateNodes 400 ask(plan(json!({ "nodes": ["node-1", "node-1"] })));
-    TooManyNames 400 ask(plan(json!({ "nodes": vec!["node-1"; 1_001] })));
+    DuplicateNodes 400 request(plan_request(json!({ "nodes": ["node-1", "node-1"] })));
+    TooManyNames 400 request(plan_request(json!({ "nodes": vec!["node-1"; 1_001] })));
     MalformedPlanId 400 path("/status/17");
-    MalformedTokenId 400 ask(Ask::delete("/tokens/A"));
+    MalformedTokenId 400 request(ApiRequest::delete("/tokens/A"));
     MalformedRole 400 token(json!({ "role": "king" }));
     MalformedPlace 400 path("/journal?cursor=x");
     MalformedDuration 400 token(json!({ "role": "viewer", "ttl": "9" }));
-    MalformedVersion 400 ask(plan(json!({ "version": "latest" })));
-    MalformedSha256 400 ask(plan(json!({ "sha256": "sha256hash..." })));
-    MalformedUrl 400 ask(plan(json!({ "binary_url": "https://u:p@ok.example/x" })));
-    UntrustedRepository 422 ask(Ask::post("/roots", json!({ "url": repository().url, "root": "forged" })));
-    ArtifactRefused 422 ask(Ask {
+    MalformedVersion 400 request(plan_request(json!({ "version": "latest" })));
+    MalformedSha256 400 request(plan_request(json!({ "sha256": "sha256hash..." })));
+    MalformedUrl 400 request(plan_request(json!({ "binary_url": "https://u:p@ok.example/x" })));
+    UntrustedRepository 422 request(ApiRequest::post("/roots", json!({ "url": repository().url, "root": "forged" })));
+    ArtifactRefused 422 request(ApiRequest {
         method: "PUT",
-        ..Ask::post(&format!("/artifacts/{}", "0".repeat(64)), json!("no program"))
+        ..ApiRequest::post(&format!("/artifacts/{}", "0".repeat(64)), json!("no program"))
     });
-    ReleaseRefused 422 ask(plan(json!({})));
+    ReleaseRefused 422 request(plan_request(json!({})));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_read_or_may_not_be_asked_is_refused_by_its_own_code_and_changes_nothing() {
-    let rig = Rig::of(1).await;
-    rig.create(spec(
+async fn every_error_kind_returns_its_code_and_changes_nothing() {
+    let rig = Rig::with_nodes(1).await;
+    rig.create_plan(spec(
         None,
         Strategy {
             allow_downtime: true,
@@ -124,51 +124,54 @@ async fn what_cannot_be_read_or_may_not_be_asked_is_refused_by_its_own_code_and_
         },
     ))
     .await;
-    let scope = Ask::put("/scopes/payments", json!({ "nodes": ["node-1"] }));
+    let scope = ApiRequest::put("/scopes/payments", json!({ "nodes": ["node-1"] }));
     assert_eq!(scope.send(&rig.api).await.status, 200);
     for kind in ALL {
         if *kind == Kind::ReleaseRefused {
             let repository = repository();
             let trust = Command::TrustRepository(TrustRepository { repository });
-            rig.must(ME, trust).await;
+            rig.must_apply(ME, trust).await;
         }
-        let before = rig.print();
-        let (status, way) = case(*kind);
-        let answer = match way {
-            Way::Ask(ask) => ask.send(&rig.api).await,
-            Way::Raw(rest) => raw(&rig, rest).await,
-            Way::Stranger => {
+        let before = rig.fingerprint();
+        let (status, trigger) = case(*kind);
+        let response = match trigger {
+            Trigger::Request(request) => request.send(&rig.api).await,
+            Trigger::Raw(rest) => send_raw(&rig, rest).await,
+            Trigger::UnknownHost => {
                 exchange(
                     &rig,
                     b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n",
                 )
                 .await
             }
-            Way::Often => often(&rig).await,
-            Way::Crowd => crowd(&rig).await,
+            Trigger::RateLimit => exceed_rate_limit(&rig).await,
+            Trigger::WatcherLimit => exceed_watcher_limit(&rig).await,
         };
-        expect(*kind, status, &answer);
-        assert_eq!(rig.print(), before, "{kind:?}");
+        assert_error(*kind, status, &response);
+        assert_eq!(rig.fingerprint(), before, "{kind:?}");
     }
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 /// Different invalid values map to the same error kind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_kind_covers_every_way_of_being_wrong() {
-    let rig = Rig::of(1).await;
-    let before = rig.print();
-    let strategy = |strategy: Value| plan(json!({ "strategy": strategy }));
+async fn invalid_values_map_to_expected_error_kinds() {
+    let rig = Rig::with_nodes(1).await;
+    let before = rig.fingerprint();
+    let strategy = |strategy: Value| plan_request(json!({ "strategy": strategy }));
     let cases = [
         (
             Kind::MalformedUrl,
-            plan(json!({ "binary_url": "ok.example" })),
+            plan_request(json!({ "binary_url": "ok.example" })),
         ),
         (
             Kind::MalformedUrl,
-            plan(json!({ "binary_url": "ftp://ok.example/x" })),
+            plan_request(json!({ "binary_url": "ftp://ok.example/x" })),
         ),
-        (Kind::MalformedName, plan(json!({ "nodes": ["Node 1"] }))),
+        (
+            Kind::MalformedName,
+            plan_request(json!({ "nodes": ["Node 1"] })),
+        ),
         (
             Kind::MalformedDuration,
             strategy(json!({ "rollback_notice": "soon" })),
@@ -184,60 +187,63 @@ async fn one_kind_covers_every_way_of_being_wrong() {
         ),
         (
             Kind::UnknownField,
-            Ask::post("/plans/p-1/pause", json!({ "x": 1 })),
+            ApiRequest::post("/plans/p-1/pause", json!({ "x": 1 })),
         ),
-        (Kind::MalformedBody, plan(json!({ "version": 1 }))),
+        (Kind::MalformedBody, plan_request(json!({ "version": 1 }))),
         (
             Kind::MalformedBody,
-            Ask {
+            ApiRequest {
                 body: None,
-                ..plan(json!({}))
+                ..plan_request(json!({}))
             },
         ),
         (
             Kind::MalformedParameter,
-            Ask::get("/plans?consistency=maybe"),
+            ApiRequest::get("/plans?consistency=maybe"),
         ),
-        (Kind::MalformedParameter, Ask::get("/plans?status=Running")),
+        (
+            Kind::MalformedParameter,
+            ApiRequest::get("/plans?status=Running"),
+        ),
         (
             Kind::MalformedPlanId,
-            Ask::post("/execute", json!({ "plan_id": "one" })),
+            ApiRequest::post("/execute", json!({ "plan_id": "one" })),
         ),
         (
             Kind::MalformedDuration,
-            Ask::post("/execute?wait=long", json!({ "plan_id": "p-1" })),
+            ApiRequest::post("/execute?wait=long", json!({ "plan_id": "p-1" })),
         ),
         (
             Kind::Unauthorized,
-            Ask {
+            ApiRequest {
                 role: None,
-                ..Ask::get("/whoami")
+                ..ApiRequest::get("/whoami")
             }
             .header("authorization", "Basic YTpi"),
         ),
     ];
-    for (kind, ask) in cases {
-        let answer = ask.send(&rig.api).await;
-        expect(kind, kind.status().as_u16(), &answer);
+    for (kind, request) in cases {
+        let response = request.send(&rig.api).await;
+        assert_error(kind, kind.status().as_u16(), &response);
     }
-    assert_eq!(rig.print(), before);
-    rig.end().await;
+    assert_eq!(rig.fingerprint(), before);
+    rig.shutdown().await;
 }
 
-fn expect(kind: Kind, status: u16, answer: &Answer) {
-    let told = answer.json();
-    let what = format!("{kind:?}: {} {told}", answer.status);
-    assert_eq!(answer.status, status, "{what}");
+fn assert_error(kind: Kind, status: u16, response: &HttpResponse) {
+    let body = response.json();
+    let what = format!("{kind:?}: {} {body}", response.status);
+    assert_eq!(response.status, status, "{what}");
     assert_eq!(kind.status().as_u16(), status, "{what}");
-    assert_eq!(told["code"], json!(kind.code()), "{what}");
-    assert_eq!(told["success"], json!(false), "{what}");
+    assert_eq!(body["code"], json!(kind.code()), "{what}");
+    assert_eq!(body["success"], json!(false), "{what}");
     for field in ["error", "remedy"] {
-        let text = told[field].as_str();
+        let text = body[field].as_str();
         assert!(text.is_some_and(|text| !text.is_empty()), "{what}");
     }
 }
 
-async fn raw(rig: &Rig, rest: &[u8]) -> Answer {
+async fn send_raw(rig: &Rig, rest: &[u8]) -> HttpResponse {
     let head = format!(
         "POST /api/v1/updates/plans/p-1/pause HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
          authorization: Bearer {}\r\n",
@@ -246,38 +252,38 @@ async fn raw(rig: &Rig, rest: &[u8]) -> Answer {
     exchange(rig, &[head.as_bytes(), rest].concat()).await
 }
 
-async fn exchange(rig: &Rig, request: &[u8]) -> Answer {
+async fn exchange(rig: &Rig, request: &[u8]) -> HttpResponse {
     let mut stream = TcpStream::connect(&rig.api).await.unwrap();
     stream.write_all(request).await.unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.unwrap();
-    let text = String::from_utf8(answer).unwrap();
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.unwrap();
+    let text = String::from_utf8(response).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    Answer {
+    HttpResponse {
         status,
         body: body.to_owned().into(),
     }
 }
 
-async fn often(rig: &Rig) -> Answer {
+async fn exceed_rate_limit(rig: &Rig) -> HttpResponse {
     // The limiter refills one request per second, so even a slow machine hits the limit within 50.
     let address = rig.listen(Limiter::new(1, 3)).await;
     for _ in 0..50 {
-        let answer = Ask::get("/whoami").send(&address).await;
-        if answer.status != 200 {
-            return answer;
+        let response = ApiRequest::get("/whoami").send(&address).await;
+        if response.status != 200 {
+            return response;
         }
     }
     panic!("50 requests were served despite a burst of 3 and a rate of 1 per second");
 }
 
-async fn crowd(rig: &Rig) -> Answer {
+async fn exceed_watcher_limit(rig: &Rig) -> HttpResponse {
     let mut watching = Vec::new();
     for _ in 0..aegis_updates_server::http::api::WATCHERS_MAX {
         watching.push(watch(&rig.api).await);
     }
-    Ask::get("/plans/p-1/events").send(&rig.api).await
+    ApiRequest::get("/plans/p-1/events").send(&rig.api).await
 }
 
 /// Opens the plan's event stream. The server counts the watcher once it has sent the status line.
@@ -295,14 +301,14 @@ async fn watch(address: &str) -> TcpStream {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_share_of_the_nodes_is_a_number_in_the_plan() {
-    let rig = Rig::of(8).await;
-    for (asked, number) in [(json!("25%"), 2), (json!("auto"), 2), (json!(1), 1)] {
-        let ask = plan(json!({ "strategy": { "max_unavailable": asked } }));
-        let answer = ask.send(&rig.api).await;
-        assert_eq!(answer.status, 201, "{}", answer.text());
-        let made = &answer.json()["plan"]["strategy"]["max_unavailable"];
-        assert_eq!(*made, json!(number), "{asked}");
+async fn max_unavailable_resolves_to_a_node_count() {
+    let rig = Rig::with_nodes(8).await;
+    for (requested, number) in [(json!("25%"), 2), (json!("auto"), 2), (json!(1), 1)] {
+        let request = plan_request(json!({ "strategy": { "max_unavailable": requested } }));
+        let response = request.send(&rig.api).await;
+        assert_eq!(response.status, 201, "{}", response.text());
+        let resolved = &response.json()["plan"]["strategy"]["max_unavailable"];
+        assert_eq!(*resolved, json!(number), "{requested}");
     }
-    rig.end().await;
+    rig.shutdown().await;
 }

@@ -31,7 +31,7 @@ mod sweep;
 mod versions;
 mod watchers;
 
-use aegis_updates_core::state_machine::refusal::{MetBy, Refusal};
+use aegis_updates_core::state_machine::refusal::{Audience, Refusal};
 use aegis_updates_server::http::refused;
 use aegis_updates_testbed::in_process::rig::Rig;
 use aegis_updates_testbed::in_process::{rig, scene};
@@ -47,11 +47,11 @@ macro_rules! refusals {
     ) => {
         /// Returns the party that the table expects to receive this rejection. The match is
         /// exhaustive, so an unlisted variant fails the build.
-        const fn listed(refusal: &Refusal) -> MetBy {
+        const fn listed(refusal: &Refusal) -> Audience {
             match refusal {
-                $(Refusal::$http { .. } => MetBy::Client,)*
-                $(Refusal::$member { .. } => MetBy::Member,)*
-                $(Refusal::$internal { .. } => MetBy::Leader,)*
+                $(Refusal::$http { .. } => Audience::Client,)*
+                $(Refusal::$member { .. } => Audience::Member,)*
+                $(Refusal::$internal { .. } => Audience::Leader,)*
             }
         }
 
@@ -188,49 +188,53 @@ refusals! {
 }
 
 /// Sends a case's request to the HTTP API, and checks the error response and that nothing changed.
-async fn over_http(variant: &str, status: u16, (rig, ask): http::Case) {
-    let before = rig.print();
-    let answer = ask.send(&rig.api).await;
-    let told = answer.json();
-    assert_eq!(rig.print(), before, "{variant}: {told}");
-    let refusal = refusal_in(variant, &told["details"]);
-    expect(variant, &refusal, MetBy::Client);
-    assert_eq!(answer.status, status, "{told}");
+async fn over_http(variant: &str, status: u16, (rig, request): http::Case) {
+    let before = rig.fingerprint();
+    let response = request.send(&rig.api).await;
+    let body = response.json();
+    assert_eq!(rig.fingerprint(), before, "{variant}: {body}");
+    let refusal = parse_refusal(variant, &body["details"]);
+    assert_refusal(variant, &refusal, Audience::Client);
+    assert_eq!(response.status, status, "{body}");
     assert_eq!(refused::status(refusal.kind()).as_u16(), status);
-    assert_eq!(told["success"], json!(false));
-    assert_eq!(told["code"], json!(refusal.code()));
-    assert_eq!(told["error"], json!(refusal.to_string()));
-    assert_eq!(told["remedy"], json!(refusal.remedy()));
-    rig.end().await;
+    assert_eq!(body["success"], json!(false));
+    assert_eq!(body["code"], json!(refusal.code()));
+    assert_eq!(body["error"], json!(refusal.to_string()));
+    assert_eq!(body["remedy"], json!(refusal.remedy()));
+    rig.shutdown().await;
 }
 
 /// Sends a case's request as a member or a joining node, and checks the rejection and that nothing
 /// changed.
-async fn by_a_member(variant: &str, (rig, ask): member::Case) {
-    let before = rig.print();
-    let refusal = ask.send(&rig).await;
-    assert_eq!(rig.print(), before, "{refusal:?}");
-    expect(variant, &refusal, MetBy::Member);
-    rig.end().await;
+async fn by_a_member(variant: &str, (rig, request): member::Case) {
+    let before = rig.fingerprint();
+    let refusal = request.send(&rig).await;
+    assert_eq!(rig.fingerprint(), before, "{refusal:?}");
+    assert_refusal(variant, &refusal, Audience::Member);
+    rig.shutdown().await;
 }
 
 /// Appends a case's entry directly to the log, and checks the rejection and that nothing changed.
 async fn inside(variant: &str, (rig, entry): internal::Case) {
-    let before = rig.print();
+    let before = rig.fingerprint();
     let outcome = rig.append_bytes(entry).await;
-    assert_eq!(rig.print(), before, "{outcome:?}");
+    assert_eq!(rig.fingerprint(), before, "{outcome:?}");
     let refusal = outcome.expect_err("a refusal");
-    expect(variant, &refusal, MetBy::Leader);
-    rig.end().await;
+    assert_refusal(variant, &refusal, Audience::Leader);
+    rig.shutdown().await;
 }
 
 /// Asserts that the rejection is the expected variant, declares the expected recipient, and has a
 /// message and a remedy.
-fn expect(variant: &str, refusal: &Refusal, met_by: MetBy) {
-    let shown = format!("{refusal:?}");
-    assert_eq!(shown.split([' ', '{']).next(), Some(variant), "{shown}");
-    assert_eq!(refusal.met_by(), met_by);
-    assert_eq!(listed(refusal), met_by);
+fn assert_refusal(variant: &str, refusal: &Refusal, audience: Audience) {
+    let debug_text = format!("{refusal:?}");
+    assert_eq!(
+        debug_text.split([' ', '{']).next(),
+        Some(variant),
+        "{debug_text}"
+    );
+    assert_eq!(refusal.met_by(), audience);
+    assert_eq!(listed(refusal), audience);
     assert_ne!(
         refusal.to_string(),
         refusal.code(),
@@ -240,7 +244,7 @@ fn expect(variant: &str, refusal: &Refusal, met_by: MetBy) {
 }
 
 /// Rebuilds the `Refusal` from the `details` field of an error response.
-fn refusal_in(variant: &str, details: &Value) -> Refusal {
+fn parse_refusal(variant: &str, details: &Value) -> Refusal {
     let tag = snake_case(variant);
     let named = match details.as_object() {
         Some(fields) if fields.is_empty() => json!(tag),
@@ -263,8 +267,8 @@ fn snake_case(variant: &str) -> String {
 /// A broken internal invariant is the only rejection with side effects: it records an alarm in the
 /// journal and pauses the active plan.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_impossible_state_is_journalled_and_pauses_the_live_plan() {
-    use aegis_updates_core::fleet::observation::{Answer, Report};
+async fn broken_invariant_records_alarm_and_pauses_plan() {
+    use aegis_updates_core::fleet::observation::{IntentResult, Report};
     use aegis_updates_core::journal::fact::Fact;
     use aegis_updates_core::state_machine::commands::Command;
 
@@ -272,14 +276,15 @@ async fn an_impossible_state_is_journalled_and_pauses_the_live_plan() {
     let rig = Rig::running().await;
     for number in 1..=3 {
         let staged = Report::Answered {
-            answer: Answer::Staged,
+            answer: IntentResult::Staged,
             acted: false,
         };
-        rig.see(number, scene::healthy(), staged).await;
+        rig.commit_report(number, scene::healthy_database(), staged)
+            .await;
     }
     let before = rig.journal().await.len();
     let grant = Command::Grant(rig.grant(2, &[1, 2, 3]));
-    let refused = rig.put(rig::ME, grant).await;
+    let refused = rig.try_apply(rig::ME, grant).await;
     assert!(
         matches!(refused, Err(Refusal::Internal { .. })),
         "{refused:?}"
@@ -295,5 +300,5 @@ async fn an_impossible_state_is_journalled_and_pauses_the_live_plan() {
     );
     let paused = rig.state().plans[&scene::PLAN].status.name();
     assert_eq!(paused, "Paused");
-    rig.end().await;
+    rig.shutdown().await;
 }

@@ -10,72 +10,72 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::{GRANT_AGE_MAX, NODES_MAX};
 use aegis_updates_core::fleet::intent::{Permit, PermitKind};
-use aegis_updates_core::fleet::observation::{Answer, Notice, Observation, Report};
+use aegis_updates_core::fleet::observation::{IntentResult, Notice, Observation, Report};
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::{
     AcceptPermit, Command, FormCluster, JoinCluster, PausePlan, RevertNode, Settings, Tick,
 };
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::submission::Submission;
-use aegis_updates_raft::network::{JOIN, ask_to_join};
+use aegis_updates_raft::network::{JOIN, request_join};
 use aegis_updates_raft::pki::{Request, fingerprint};
 use aegis_updates_server::control::peers::wire::{
-    JoinAnswer, JoinAsk, PermitAnswer, PermitRequest, SubmitAnswer, SubmitAsk,
+    JoinRequest, JoinResponse, PermitRequest, PermitResponse, SubmitRequest, SubmitResponse,
 };
 use aegis_updates_server::control::peers::{client, wire};
 use aegis_updates_server::control::service::WriteError;
-use aegis_updates_testbed::in_process::rig::{LATE, ME, Rig};
+use aegis_updates_testbed::in_process::rig::{ME, Rig, TIMEOUT};
 use aegis_updates_testbed::in_process::scene::{
-    PLAN, healthy, join_token, joiner, name, spec, submission,
+    PLAN, healthy_database, join_token, joiner, node_name, spec, submission,
 };
 use http::Request as Message;
 use hyper::body::Bytes;
 
-use super::stranger::stranger;
+use super::stranger::start_peer;
 
 const SECOND: MemberId = MemberId(2);
 
 /// A request to the member under test.
-pub enum Ask {
+pub enum MemberRequest {
     Join(JoinCluster),
     /// A permit request from the host of the second node.
     Permit(Permit),
     Observe(Observation),
     /// A command from the member's own daemon.
-    Own(Box<Command>),
+    Local(Box<Command>),
 }
 
-impl Ask {
+impl MemberRequest {
     /// Sends the request and returns its rejection. Panics on any other outcome.
     pub async fn send(self, rig: &Rig) -> Refusal {
         match self {
             Self::Join(joiner) => join(rig, joiner).await,
             Self::Permit(permit) => {
-                let ask = PermitRequest {
-                    node: name(2),
+                let payload = PermitRequest {
+                    node: node_name(2),
                     permit,
                 };
-                match over_tls(rig, wire::PERMIT, &ask).await {
-                    PermitAnswer::Err(WriteError::Refused(refusal)) => refusal,
+                match send_as_peer(rig, wire::PERMIT, &payload).await {
+                    PermitResponse::Err(WriteError::Refused(refusal)) => refusal,
                     other => panic!("not refused: {other:?}"),
                 }
             }
             Self::Observe(observation) => {
-                let ask = SubmitAsk {
+                let payload = SubmitRequest {
                     actor: Principal::Member { member: SECOND },
                     reason: None,
                     request: None,
                     command: Command::Observe(observation),
                     within_ms: 5_000,
                 };
-                match over_tls(rig, wire::SUBMIT, &ask).await {
-                    SubmitAnswer::Err(WriteError::Refused(refusal)) => refusal,
+                match send_as_peer(rig, wire::SUBMIT, &payload).await {
+                    SubmitResponse::Err(WriteError::Refused(refusal)) => refusal,
                     other => panic!("not refused: {other:?}"),
                 }
             }
-            Self::Own(command) => {
+            Self::Local(command) => {
                 let replica = rig.member_service.replica();
-                match replica.submit(replica.own(*command)).await {
+                match replica.submit(replica.member_request(*command)).await {
                     Err(WriteError::Refused(refusal)) => refusal,
                     other => panic!("not refused: {other:?}"),
                 }
@@ -84,47 +84,49 @@ impl Ask {
     }
 }
 
-async fn over_tls<A: serde::Serialize, T: serde::de::DeserializeOwned>(
+async fn send_as_peer<A: serde::Serialize, T: serde::de::DeserializeOwned>(
     rig: &Rig,
     path: &str,
-    ask: &A,
+    payload: &A,
 ) -> T {
-    let second = stranger(SECOND.0, &rig.authority, &rig.peer).await;
+    let second = start_peer(SECOND.0, &rig.authority, &rig.peer).await;
     let peers = second.member.peer_client();
-    let answer = client::ask(&peers, ME, path, ask, LATE).await.unwrap();
+    let response = client::request(&peers, ME, path, payload, TIMEOUT)
+        .await
+        .unwrap();
     second.member.shutdown().await;
-    answer
+    response
 }
 
 async fn join(rig: &Rig, joiner: JoinCluster) -> Refusal {
-    let ask = JoinAsk {
+    let payload = JoinRequest {
         owned_by: None,
         joiner,
         csr_pem: Request::create().unwrap().csr_pem,
         supports: None,
     };
     let request = Message::post(JOIN)
-        .body(Bytes::from(wire::encode(&ask).unwrap()))
+        .body(Bytes::from(wire::encode(&payload).unwrap()))
         .unwrap();
     let ca = fingerprint(&rig.authority.certificate_pem).unwrap();
-    let answer = ask_to_join(&rig.peer, ca, request, LATE).await.unwrap();
-    match wire::decode(answer.body()).unwrap() {
-        JoinAnswer::NotAdmitted(WriteError::Refused(refusal)) => refusal,
+    let response = request_join(&rig.peer, ca, request, TIMEOUT).await.unwrap();
+    match wire::decode(response.body()).unwrap() {
+        JoinResponse::NotAdmitted(WriteError::Refused(refusal)) => refusal,
         other => panic!("not refused: {other:?}"),
     }
 }
 
-pub type Case = (Rig, Ask);
+pub type Case = (Rig, MemberRequest);
 
 pub async fn not_formed() -> Case {
-    let ask = Ask::Join(joiner(2, Digest::of(b"secret")));
-    (Rig::unformed().await, ask)
+    let payload = MemberRequest::Join(joiner(2, Digest::of(b"secret")));
+    (Rig::unformed().await, payload)
 }
 
 pub async fn already_formed() -> Case {
     let founder = FormCluster {
         cluster: "another".to_owned(),
-        node: name(1),
+        node: node_name(1),
         member: ME,
         address: String::new(),
         api: String::new(),
@@ -137,51 +139,51 @@ pub async fn already_formed() -> Case {
         version: None,
     };
     (
-        Rig::of(1).await,
-        Ask::Own(Box::new(Command::FormCluster(founder))),
+        Rig::with_nodes(1).await,
+        MemberRequest::Local(Box::new(Command::FormCluster(founder))),
     )
 }
 
 pub async fn bad_join_token() -> Case {
-    let ask = Ask::Join(joiner(2, Digest::of(b"guessed")));
-    (Rig::of(1).await, ask)
+    let payload = MemberRequest::Join(joiner(2, Digest::of(b"guessed")));
+    (Rig::with_nodes(1).await, payload)
 }
 
 pub async fn name_taken() -> Case {
-    let rig = Rig::of(2).await;
+    let rig = Rig::with_nodes(2).await;
     let secret = Digest::of(b"secret");
-    rig.must(ME, join_token("join-9", secret)).await;
+    rig.must_apply(ME, join_token("join-9", secret)).await;
     let other = JoinCluster {
         nonce: Digest::of(b"of another host"),
         ..joiner(2, secret)
     };
-    (rig, Ask::Join(other))
+    (rig, MemberRequest::Join(other))
 }
 
 /// Covers separate hosts that all advertise the same database address, such as 127.0.0.1.
 pub async fn address_taken() -> Case {
-    let rig = Rig::of(2).await;
+    let rig = Rig::with_nodes(2).await;
     let secret = Digest::of(b"secret");
-    rig.must(ME, join_token("join-9", secret)).await;
+    rig.must_apply(ME, join_token("join-9", secret)).await;
     let other = JoinCluster {
         address: joiner(2, secret).address,
         ..joiner(3, secret)
     };
-    (rig, Ask::Join(other))
+    (rig, MemberRequest::Join(other))
 }
 
 pub async fn too_many_nodes() -> Case {
-    let rig = Rig::of(1).await;
+    let rig = Rig::with_nodes(1).await;
     let secret = |number: u64| Digest::of(&number.to_be_bytes());
     let more = 2..=NODES_MAX as u64;
     let tokens = more
         .clone()
         .chain([9_999])
         .map(|number| submission(ME, join_token(&format!("join-{number}"), secret(number))));
-    rig.must_all(tokens).await;
+    rig.must_apply_all(tokens).await;
     let join = |number| submission(ME, Command::JoinCluster(joiner(number, secret(number))));
-    rig.must_all(more.map(join)).await;
-    (rig, Ask::Join(joiner(9_999, secret(9_999))))
+    rig.must_apply_all(more.map(join)).await;
+    (rig, MemberRequest::Join(joiner(9_999, secret(9_999))))
 }
 
 pub async fn stale_generation() -> Case {
@@ -189,48 +191,48 @@ pub async fn stale_generation() -> Case {
     let before = rig.permit(PermitKind::Drain, 1);
     let after = rig.node(2).generation;
     let revert = Command::RevertNode(RevertNode {
-        node: name(2),
+        node: node_name(2),
         after,
     });
-    rig.must(ME, revert).await;
-    rig.hear();
-    (rig, Ask::Permit(before))
+    rig.must_apply(ME, revert).await;
+    rig.send_health_samples();
+    (rig, MemberRequest::Permit(before))
 }
 
 pub async fn stale_report() -> Case {
-    let rig = Rig::of(3).await;
-    let seen = rig.report(2, healthy(), Report::Noticed(Notice::Changed));
-    rig.see(2, healthy(), Report::Noticed(Notice::Changed))
+    let rig = Rig::with_nodes(3).await;
+    let observation = rig.observation(2, healthy_database(), Report::Noticed(Notice::Changed));
+    rig.commit_report(2, healthy_database(), Report::Noticed(Notice::Changed))
         .await;
-    (rig, Ask::Observe(seen))
+    (rig, MemberRequest::Observe(observation))
 }
 
 pub async fn foreign_report() -> Case {
-    let rig = Rig::of(3).await;
-    let seen = rig.report(3, healthy(), Report::Noticed(Notice::Changed));
-    (rig, Ask::Observe(seen))
+    let rig = Rig::with_nodes(3).await;
+    let observation = rig.observation(3, healthy_database(), Report::Noticed(Notice::Changed));
+    (rig, MemberRequest::Observe(observation))
 }
 
 pub async fn permit_answered() -> Case {
     let rig = Rig::granted().await;
-    let answer = Answer::Returned {
+    let response = IntentResult::Returned {
         reason: "no permit was granted".to_owned(),
     };
     let answered = Report::Answered {
-        answer,
+        answer: response,
         acted: false,
     };
-    rig.see(2, healthy(), answered).await;
-    rig.hear();
+    rig.commit_report(2, healthy_database(), answered).await;
+    rig.send_health_samples();
     let permit = rig.permit(PermitKind::Drain, 1);
-    (rig, Ask::Permit(permit))
+    (rig, MemberRequest::Permit(permit))
 }
 
 pub async fn begin_out_of_order() -> Case {
     let rig = Rig::granted().await;
-    rig.hear();
+    rig.send_health_samples();
     let permit = rig.permit(PermitKind::Restart, 1);
-    (rig, Ask::Permit(permit))
+    (rig, MemberRequest::Permit(permit))
 }
 
 /// In a hard fork, one node requests its restart before the others are drained.
@@ -239,39 +241,40 @@ pub async fn not_in_step() -> Case {
         hard_fork: true,
         ..Strategy::default()
     };
-    let rig = Rig::staged_as(strategy).await;
-    rig.must(ME, Command::Grant(rig.grant(2, &[1, 2, 3]))).await;
-    let node = name(2);
+    let rig = Rig::staged_with(strategy).await;
+    rig.must_apply(ME, Command::Grant(rig.grant(2, &[1, 2, 3])))
+        .await;
+    let node = node_name(2);
     let permit = rig.permit(PermitKind::Drain, 1);
     let drain = Command::AcceptPermit(AcceptPermit { node, permit });
-    rig.must(MemberId(2), drain).await;
-    rig.hear();
+    rig.must_apply(MemberId(2), drain).await;
+    rig.send_health_samples();
     let permit = rig.permit(PermitKind::Restart, 2);
-    (rig, Ask::Permit(permit))
+    (rig, MemberRequest::Permit(permit))
 }
 
 pub async fn begin_repeated() -> Case {
     let rig = Rig::permitted().await;
-    rig.hear();
+    rig.send_health_samples();
     let permit = rig.permit(PermitKind::Drain, 1);
-    (rig, Ask::Permit(permit))
+    (rig, MemberRequest::Permit(permit))
 }
 
 pub async fn plan_not_in_progress() -> Case {
     let rig = Rig::granted().await;
-    rig.must(ME, Command::PausePlan(PausePlan { plan: PLAN }))
+    rig.must_apply(ME, Command::PausePlan(PausePlan { plan: PLAN }))
         .await;
-    rig.hear();
+    rig.send_health_samples();
     let permit = rig.permit(PermitKind::Drain, 1);
-    (rig, Ask::Permit(permit))
+    (rig, MemberRequest::Permit(permit))
 }
 
 pub async fn take_of_old_term() -> Case {
     let rig = Rig::granted().await.restart().await;
     rig.open_term().await;
-    rig.hear();
+    rig.send_health_samples();
     let permit = rig.permit(PermitKind::Drain, 1);
-    (rig, Ask::Permit(permit))
+    (rig, MemberRequest::Permit(permit))
 }
 
 pub async fn take_too_old() -> Case {
@@ -286,16 +289,16 @@ pub async fn take_too_old() -> Case {
         };
         rig.append(&late).await.unwrap();
     }
-    rig.hear();
+    rig.send_health_samples();
     let permit = rig.permit(PermitKind::Drain, 1);
-    (rig, Ask::Permit(permit))
+    (rig, MemberRequest::Permit(permit))
 }
 
 /// If approvals are required, a plan needs an identifiable author. A command from a host could come
 /// from any local user.
 pub async fn maker_unknown() -> Case {
-    let rig = Rig::of(3).await;
-    super::http::ask_for_approvals(&rig).await;
+    let rig = Rig::with_nodes(3).await;
+    super::http::require_approvals(&rig).await;
     let create = Command::CreatePlan(spec(None, Strategy::default()));
-    (rig, Ask::Own(Box::new(create)))
+    (rig, MemberRequest::Local(Box::new(create)))
 }

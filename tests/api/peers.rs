@@ -7,100 +7,109 @@
 use std::process::{Command, Stdio};
 
 use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_raft::network::ask_to_join;
+use aegis_updates_raft::network::request_join;
 use aegis_updates_raft::pki::{Authority, fingerprint};
-use aegis_updates_server::control::peers::client::Unanswered;
-use aegis_updates_server::control::peers::wire::HostsAnswer;
+use aegis_updates_server::control::peers::client::PeerCallError;
+use aegis_updates_server::control::peers::wire::HostsResponse;
 use aegis_updates_server::control::peers::{client, wire};
-use aegis_updates_testbed::in_process::rig::{LATE, ME, Rig, wall_now};
+use aegis_updates_testbed::in_process::rig::{ME, Rig, TIMEOUT, wall_now};
 use http::Request;
 use hyper::body::Bytes;
 
-use super::stranger::{Stranger, certified_stranger, stranger};
+use super::stranger::{TestPeer, start_peer, start_peer_in_cluster};
 
-const OTHER: &str = "rock";
+const OTHER_CLUSTER: &str = "rock";
 
-async fn ask(stranger: &Stranger) -> Result<HostsAnswer, Unanswered> {
-    let peers = stranger.member.peer_client();
-    client::ask(&peers, ME, wire::HOSTS, &(), LATE).await
+async fn request_hosts(client_peer: &TestPeer) -> Result<HostsResponse, PeerCallError> {
+    let peers = client_peer.member.peer_client();
+    client::request(&peers, ME, wire::HOSTS, &(), TIMEOUT).await
 }
 
-async fn kept_out(rig: &Rig, stranger: Stranger) {
-    let before = rig.print();
-    let answer = ask(&stranger).await;
-    assert!(matches!(answer, Err(Unanswered::NotTaken(_))), "{answer:?}");
-    assert_eq!(rig.print(), before);
-    stranger.member.shutdown().await;
+async fn assert_rejected(rig: &Rig, client_peer: TestPeer) {
+    let before = rig.fingerprint();
+    let response = request_hosts(&client_peer).await;
+    assert!(
+        matches!(response, Err(PeerCallError::NotProcessed(_))),
+        "{response:?}"
+    );
+    assert_eq!(rig.fingerprint(), before);
+    client_peer.member.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_of_this_cluster_is_answered() {
-    let rig = Rig::of(2).await;
-    let second = stranger(2, &rig.authority, &rig.peer).await;
-    let answer = ask(&second).await;
-    assert!(matches!(answer, Ok(HostsAnswer::Known(_))), "{answer:?}");
+async fn member_of_this_cluster_is_accepted() {
+    let rig = Rig::with_nodes(2).await;
+    let second = start_peer(2, &rig.authority, &rig.peer).await;
+    let response = request_hosts(&second).await;
+    assert!(
+        matches!(response, Ok(HostsResponse::Known(_))),
+        "{response:?}"
+    );
     second.member.shutdown().await;
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_of_another_cluster_is_refused_whoever_signed_for_it() {
-    let rig = Rig::of(2).await;
-    let elsewhere = Authority::create(OTHER, wall_now()).unwrap();
-    kept_out(
+async fn member_of_another_cluster_is_rejected() {
+    let rig = Rig::with_nodes(2).await;
+    let other_authority = Authority::create(OTHER_CLUSTER, wall_now()).unwrap();
+    assert_rejected(
         &rig,
-        certified_stranger(2, OTHER, &elsewhere, &rig.peer).await,
+        start_peer_in_cluster(2, OTHER_CLUSTER, &other_authority, &rig.peer).await,
     )
     .await;
     // The certificate names this cluster, but another CA signed it.
-    kept_out(&rig, stranger(2, &elsewhere, &rig.peer).await).await;
+    assert_rejected(&rig, start_peer(2, &other_authority, &rig.peer).await).await;
     // This cluster's CA signed the certificate, but it names another cluster.
-    kept_out(
+    assert_rejected(
         &rig,
-        certified_stranger(2, OTHER, &rig.authority, &rig.peer).await,
+        start_peer_in_cluster(2, OTHER_CLUSTER, &rig.authority, &rig.peer).await,
     )
     .await;
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_is_refused_though_its_certificate_is_good() {
-    let rig = Rig::of(1).await;
-    let second = stranger(2, &rig.authority, &rig.peer).await;
+async fn removed_member_is_rejected_despite_valid_certificate() {
+    let rig = Rig::with_nodes(1).await;
+    let second = start_peer(2, &rig.authority, &rig.peer).await;
     let seat = aegis_updates_raft::application::Node {
         name: "node-2".to_owned(),
         peer_addr: "127.0.0.1:1".to_owned(),
         key: None,
     };
-    rig.member().add_learner(2, seat, LATE).await.unwrap();
-    assert!(matches!(ask(&second).await, Ok(HostsAnswer::Known(_))));
-    rig.member().remove(2, LATE).await.unwrap();
+    rig.member().add_learner(2, seat, TIMEOUT).await.unwrap();
+    assert!(matches!(
+        request_hosts(&second).await,
+        Ok(HostsResponse::Known(_))
+    ));
+    rig.member().remove(2, TIMEOUT).await.unwrap();
     assert_eq!(rig.state().head.membership.members, [MemberId(1)].into());
-    kept_out(&rig, second).await;
-    rig.end().await;
+    assert_rejected(&rig, second).await;
+    rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_shows_no_certificate_may_only_ask_to_join() {
-    let rig = Rig::of(1).await;
+async fn caller_without_certificate_may_only_join() {
+    let rig = Rig::with_nodes(1).await;
     let ca = fingerprint(&rig.authority.certificate_pem).unwrap();
     for path in [
         wire::SUBMIT,
         wire::PERMIT,
-        wire::STEER,
+        wire::MEMBERSHIP,
         wire::HOSTS,
         wire::SAMPLE,
     ] {
         let request = Request::post(path).body(Bytes::new()).unwrap();
-        let answer = ask_to_join(&rig.peer, ca, request, LATE).await.unwrap();
-        assert_eq!(answer.status(), 403, "{path}");
+        let response = request_join(&rig.peer, ca, request, TIMEOUT).await.unwrap();
+        assert_eq!(response.status(), 403, "{path}");
     }
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 /// The member port is already in use, so the daemon exits before it probes a database.
 #[test]
-fn dev_forms_a_cluster_once_and_only_at_loopback() {
+fn dev_mode_forms_cluster_once_and_requires_loopback() {
     let dir = tempfile::tempdir().unwrap();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let serve = |members: &str| {
@@ -115,28 +124,31 @@ fn dev_forms_a_cluster_once_and_only_at_loopback() {
         );
         std::fs::write(&file, text).unwrap();
         let mut serve = Command::new(env!("CARGO_BIN_EXE_aegis-updates"));
-        let ended = serve
+        let output = serve
             .args(["serve", "--dev", "--config"])
             .arg(file)
             .output();
-        let ended = ended.unwrap();
-        [ended.stdout, ended.stderr].map(|said| String::from_utf8(said).unwrap())
+        let output = output.unwrap();
+        [output.stdout, output.stderr].map(|text_output| String::from_utf8(text_output).unwrap())
     };
-    let [token, said] = serve("192.0.2.1:7461");
+    let [token, text_output] = serve("192.0.2.1:7461");
     assert!(
-        token.is_empty() && said.contains("--dev runs a single-host cluster"),
-        "{said}"
+        token.is_empty() && text_output.contains("--dev runs a single-host cluster"),
+        "{text_output}"
     );
     let local = taken.local_addr().unwrap().to_string();
-    let [token, said] = serve(&local);
-    assert!(token.starts_with("aut_"), "{said}");
-    let [token, said] = serve(&local);
-    assert!(token.is_empty() && said.contains("in use"), "{said}");
+    let [token, text_output] = serve(&local);
+    assert!(token.starts_with("aut_"), "{text_output}");
+    let [token, text_output] = serve(&local);
+    assert!(
+        token.is_empty() && text_output.contains("in use"),
+        "{text_output}"
+    );
 }
 
 /// Runs the real binary with the output of `config example`, minus its TLS section.
 #[test]
-fn a_listener_beyond_loopback_without_tls_is_refused_before_anything_is_opened() {
+fn plaintext_non_loopback_listener_fails_at_startup() {
     let dir = tempfile::tempdir().unwrap();
     let program = env!("CARGO_BIN_EXE_aegis-updates");
     let example = Command::new(program).args(["config", "example"]).output();
@@ -150,29 +162,29 @@ fn a_listener_beyond_loopback_without_tls_is_refused_before_anything_is_opened()
         set(&mut table, "listen", "api", api);
         std::fs::write(&file, toml::to_string(&table).unwrap()).unwrap();
         let config = file.to_str().unwrap();
-        let ended = Command::new(program)
+        let output = Command::new(program)
             .args(["serve", "--config", config])
             .stdin(Stdio::null())
             .output();
-        let ended = ended.unwrap();
+        let output = output.unwrap();
         (
-            ended.status.code(),
-            String::from_utf8(ended.stderr).unwrap(),
+            output.status.code(),
+            String::from_utf8(output.stderr).unwrap(),
         )
     };
     for api in ["0.0.0.0:0", "[::]:0", "192.0.2.1:7460"] {
-        let (code, said) = serve(api);
-        assert_eq!(code, Some(78), "{said}");
+        let (code, text_output) = serve(api);
+        assert_eq!(code, Some(78), "{text_output}");
         assert!(
-            said.contains("listen.api") && said.contains("loopback"),
-            "{said}"
+            text_output.contains("listen.api") && text_output.contains("loopback"),
+            "{text_output}"
         );
-        assert!(!data_dir.exists(), "{said}");
+        assert!(!data_dir.exists(), "{text_output}");
     }
     // With a loopback address this check passes, and the daemon fails later because it belongs to
     // no cluster.
-    let (_, said) = serve("127.0.0.1:0");
-    assert!(!said.contains("listen.api"), "{said}");
+    let (_, text_output) = serve("127.0.0.1:0");
+    assert!(!text_output.contains("listen.api"), "{text_output}");
 }
 
 fn set(table: &mut toml::Table, section: &str, key: &str, value: &str) {

@@ -10,12 +10,12 @@ use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use aegis_updates_testbed::in_process::scene::token;
 use serde_json::json;
 
-use super::http::{Ask, Case, plan};
+use super::http::{ApiRequest, Case, plan_request};
 
 /// A cluster with a proposed state snapshot. No member approves it, so the write fence, which
 /// blocks changes during a snapshot, stays in place.
 async fn fenced() -> Rig {
-    let rig = Rig::of(3).await;
+    let rig = Rig::with_nodes(3).await;
     propose(&rig).await;
     rig
 }
@@ -26,46 +26,49 @@ async fn propose(rig: &Rig) {
         expected: None,
         databases: Default::default(),
     };
-    rig.must(ME, Command::ProposeSnapshot(propose)).await;
+    rig.must_apply(ME, Command::ProposeSnapshot(propose)).await;
 }
 
 pub async fn writer_fenced() -> Case {
-    (fenced().await, plan(json!({})))
+    (fenced().await, plan_request(json!({})))
 }
 
 /// Builds a restore request that contains one row with this key.
-fn restore(key: &str) -> Ask {
+fn restore(key: &str) -> ApiRequest {
     let row = json!({ "key": key, "value": "AAAA" });
     let body = json!({ "cluster": "lost", "epoch": 1, "rows": [row] });
-    Ask::post("/records", body)
+    ApiRequest::post("/records", body)
 }
 
 pub async fn not_new() -> Case {
-    let rig = Rig::of(1).await;
+    let rig = Rig::with_nodes(1).await;
     propose(&rig).await;
     let abort = AbortSnapshot {
         snapshot: SnapshotId(1),
     };
-    rig.must(ME, Command::AbortSnapshot(abort)).await;
+    rig.must_apply(ME, Command::AbortSnapshot(abort)).await;
     (rig, restore("settings"))
 }
 
 pub async fn no_records() -> Case {
-    (Rig::of(1).await, restore("nothing/known"))
+    (Rig::with_nodes(1).await, restore("nothing/known"))
 }
 
 pub async fn not_exported() -> Case {
     let body = json!({ "chain": "0".repeat(64) });
-    (Rig::of(1).await, Ask::post("/journal/prune", body))
+    (
+        Rig::with_nodes(1).await,
+        ApiRequest::post("/journal/prune", body),
+    )
 }
 
 pub async fn unknown_snapshot() -> Case {
-    (fenced().await, Ask::delete("/snapshots/s-9"))
+    (fenced().await, ApiRequest::delete("/snapshots/s-9"))
 }
 
 pub async fn old_epoch() -> Case {
     let body = json!({ "epoch": 1 });
-    (fenced().await, Ask::post("/snapshots", body))
+    (fenced().await, ApiRequest::post("/snapshots", body))
 }
 
 pub async fn too_many_snapshots() -> Case {
@@ -73,23 +76,23 @@ pub async fn too_many_snapshots() -> Case {
     for _ in 1..SNAPSHOTS_WAITING_MAX {
         propose(&rig).await;
     }
-    (rig, Ask::post("/snapshots", json!({})))
+    (rig, ApiRequest::post("/snapshots", json!({})))
 }
 
-fn replace(new: &str) -> Ask {
+fn replace(new: &str) -> ApiRequest {
     let body = json!({ "old": "one", "new": new, "signatures": [] });
-    Ask::post("/admins/replacements", body)
+    ApiRequest::post("/admins/replacements", body)
 }
 
 pub async fn no_admin() -> Case {
-    (Rig::of(1).await, replace("nobody"))
+    (Rig::with_nodes(1).await, replace("nobody"))
 }
 
 pub async fn too_few_signatures() -> Case {
-    let rig = Rig::of(1).await;
+    let rig = Rig::with_nodes(1).await;
     for name in ["one", "other"] {
         let admin = token(name, name, Permission::Role(Role::Admin));
-        rig.must(ME, admin).await;
+        rig.must_apply(ME, admin).await;
     }
     (rig, replace("other"))
 }

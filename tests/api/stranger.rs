@@ -4,33 +4,33 @@
 use std::sync::{Arc, OnceLock};
 
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::member::{self, ImagePolicy, Member, Peers, Timing};
+use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy, Timing};
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_raft::store::{self, Presence, Store};
-use aegis_updates_server::control::machine::Machine;
+use aegis_updates_server::control::machine::StateMachine;
 use aegis_updates_server::control::peers::server::handler;
-use aegis_updates_testbed::in_process::rig::{CLUSTER, ME, certified};
+use aegis_updates_testbed::in_process::rig::{CLUSTER, ME, issue_credentials};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-pub struct Stranger {
+pub struct TestPeer {
     pub member: Member,
     _dir: TempDir,
 }
 
 /// Starts a peer with a certificate from `authority` for member `id` of the test cluster. `peer` is
 /// the address of the member under test.
-pub async fn stranger(id: u64, authority: &Authority, peer: &str) -> Stranger {
-    certified_stranger(id, CLUSTER, authority, peer).await
+pub async fn start_peer(id: u64, authority: &Authority, peer: &str) -> TestPeer {
+    start_peer_in_cluster(id, CLUSTER, authority, peer).await
 }
 
 /// Like `start_peer`, but the certificate names the given cluster.
-pub async fn certified_stranger(
+pub async fn start_peer_in_cluster(
     id: u64,
     cluster: &str,
     authority: &Authority,
     peer: &str,
-) -> Stranger {
+) -> TestPeer {
     let dir = TempDir::new().unwrap();
     let identity = store::Identity {
         cluster: cluster.to_owned(),
@@ -39,9 +39,9 @@ pub async fn certified_stranger(
     };
     let fatal = Fatal::new(|_| {});
     let store = Store::open(dir.path(), identity, Presence::MayBeNew, fatal.clone()).unwrap();
-    let peers = Peers {
+    let peers = PeerSettings {
         listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        credentials: certified(authority, id, cluster),
+        credentials: issue_credentials(authority, id, cluster),
         handler: handler(Arc::new(OnceLock::new())),
         joining: Arc::new(|_| false),
         anonymous_join: false,
@@ -51,11 +51,11 @@ pub async fn certified_stranger(
     };
     let settings = member::Settings {
         timing: Timing::LAN,
-        images: ImagePolicy::default(),
+        snapshots: RaftSnapshotPolicy::default(),
     };
-    let (machine, _) = Machine::new(fatal);
+    let (machine, _) = StateMachine::new(fatal);
     let member = Member::start(settings, store, machine, peers)
         .await
         .unwrap();
-    Stranger { member, _dir: dir }
+    TestPeer { member, _dir: dir }
 }

@@ -12,29 +12,33 @@ use aegis_updates_core::fleet::ca_replacement;
 use aegis_updates_core::fleet::ca_replacement::Phase;
 use aegis_updates_core::fleet::intent::{Evidence, Permit, PermitKind};
 use aegis_updates_core::fleet::observation::{
-    Answer, Database, Notice, Observation, Rejoin, Report,
+    Database, IntentResult, Notice, Observation, Rejoin, Report,
 };
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::state_machine::apply::apply;
 use aegis_updates_core::state_machine::commands::{
-    AcceptPermit, AdvanceAuthority, ArmNode, CancelPlan, Change, Command, FailHandoff, FailNode,
-    GiveUpNode, Grant, KeepNotified, LeaveRevoked, LoseQuorum, MoveNode, NoteBackup, NoteCutOff,
-    OpenMembership, OpenTerm, PausePlan, Purpose, RecoverCluster, RevertNode, RollBackPlan,
-    RollNewest, Tick,
+    AcceptPermit, AdvanceCaRotation, ArmNode, CancelPlan, Change, Command, FailNode, Grant,
+    HandleUnreachable, OpenMembership, OpenTerm, PausePlan, Purpose, RecordBackup,
+    RecordHandoffFailure, RecordNotified, RecordQuorumLoss, RecordUnreachable, RecoverCluster,
+    RevertNode, RollBackPlan, RollBackRevoked, RollNewest, Tick, UpdateAddresses,
 };
 use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Head, State};
+use aegis_updates_core::state_machine::state::{ClusterMeta, State};
 use aegis_updates_core::state_machine::submission::Position;
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
-use aegis_updates_testbed::in_process::scene::{PLAN, healthy, name, old, submission};
+use aegis_updates_testbed::in_process::scene::{
+    PLAN, healthy_database, node_name, old_binary, submission,
+};
 
-use super::asked::{of_membership, of_operators, of_releases, of_several};
+use super::asked::{
+    membership_commands, operator_commands, release_commands, shared_state_commands,
+};
 
 const MEMBERS: [MemberId; 3] = [ME, MemberId(2), MemberId(9)];
 pub const PLANS: [PlanId; 2] = [PLAN, PlanId(9)];
 
 pub fn nodes() -> Vec<NodeName> {
-    [1, 2, 3, 9].map(name).to_vec()
+    [1, 2, 3, 9].map(node_name).to_vec()
 }
 
 /// Returns the node's latest generation, the previous one and the next one.
@@ -53,20 +57,20 @@ fn generations(state: &State, node: &NodeName) -> Vec<Generation> {
 
 fn reports() -> Vec<Report> {
     let answers = [
-        Answer::Staged,
-        Answer::AlreadyThere,
-        Answer::Updated {
+        IntentResult::Staged,
+        IntentResult::AlreadyThere,
+        IntentResult::Updated {
             rejoin: Rejoin::Peers,
         },
-        Answer::RolledBack {
+        IntentResult::RolledBack {
             rejoin: Rejoin::Own,
         },
-        Answer::Returned {
+        IntentResult::Returned {
             reason: "no permit".to_owned(),
         },
-        Answer::Recovered,
-        Answer::Reverted,
-        Answer::Failed {
+        IntentResult::Recovered,
+        IntentResult::Reverted,
+        IntentResult::Failed {
             step: Step::Verifying,
             class: Class::HealthGateFailed,
             detail: "sick".to_owned(),
@@ -81,7 +85,7 @@ fn reports() -> Vec<Report> {
     let detail = || "somebody".to_owned();
     let others = [
         Report::Preflight {
-            rollback_target: old(),
+            rollback_target: old_binary(),
         },
         Report::Entered(Step::Staging),
         Report::Entered(Step::Draining),
@@ -93,7 +97,7 @@ fn reports() -> Vec<Report> {
     answered.chain(others).collect()
 }
 
-fn of_hosts(state: &State) -> Vec<Command> {
+fn host_commands(state: &State) -> Vec<Command> {
     let mut commands = Vec::new();
     for node in nodes() {
         let sequence = state.nodes.get(&node).map_or(0, |node| node.sequence);
@@ -114,7 +118,7 @@ fn of_hosts(state: &State) -> Vec<Command> {
                 node: node.clone(),
                 incarnation: 1,
             }));
-            commands.push(Command::MoveNode(MoveNode {
+            commands.push(Command::UpdateAddresses(UpdateAddresses {
                 node: node.clone(),
                 address: format!("http://{node}:7"),
                 api: String::new(),
@@ -122,7 +126,7 @@ fn of_hosts(state: &State) -> Vec<Command> {
             }));
             for report in reports() {
                 for sequence in [sequence, sequence + 1] {
-                    for database in [healthy(), Database::default()] {
+                    for database in [healthy_database(), Database::default()] {
                         commands.push(Command::Observe(Observation {
                             node: node.clone(),
                             generation,
@@ -138,7 +142,7 @@ fn of_hosts(state: &State) -> Vec<Command> {
     commands
 }
 
-fn of_the_leader(state: &State) -> Vec<Command> {
+fn leader_commands(state: &State) -> Vec<Command> {
     let mut commands = vec![
         Command::OpenTerm(OpenTerm { idle_ms: None }),
         Command::OpenTerm(OpenTerm {
@@ -151,32 +155,35 @@ fn of_the_leader(state: &State) -> Vec<Command> {
     ];
     let sha256 = Digest::of(b"new");
     commands.push(Command::RollNewest(RollNewest { sha256 }));
-    commands.extend(PLANS.map(|plan| Command::LeaveRevoked(LeaveRevoked { plan })));
+    commands.extend(PLANS.map(|plan| Command::RollBackRevoked(RollBackRevoked { plan })));
     let place = (1, 0);
-    commands.push(Command::KeepNotified(KeepNotified { place }));
+    commands.push(Command::RecordNotified(RecordNotified { place }));
     let (authority, phase) = (sha256, Phase::Trust);
-    commands.push(Command::AdvanceAuthority(AdvanceAuthority {
+    commands.push(Command::AdvanceCaRotation(AdvanceCaRotation {
         step: ca_replacement::Step { authority, phase },
         ready: BTreeSet::new(),
     }));
     for target in [None, Some(MemberId(2))] {
         let reason = "it lags".to_owned();
-        commands.push(Command::FailHandoff(FailHandoff { target, reason }));
+        commands.push(Command::RecordHandoffFailure(RecordHandoffFailure {
+            target,
+            reason,
+        }));
     }
     for plan in PLANS {
-        let lost = vec![name(2)];
-        commands.push(Command::LoseQuorum(LoseQuorum { plan, lost }));
+        let lost = vec![node_name(2)];
+        commands.push(Command::RecordQuorumLoss(RecordQuorumLoss { plan, lost }));
         let revision = state.plans.get(&plan).map_or(1, |plan| plan.revision);
         for node in nodes() {
             let (snapshot, made) = ("s-1".parse().unwrap(), Ok("backup-1".to_owned()));
-            commands.push(Command::NoteBackup(NoteBackup {
+            commands.push(Command::RecordBackup(RecordBackup {
                 snapshot,
                 node: node.clone(),
                 made,
             }));
             commands.extend([false, true].map(|is_heard| {
                 let node = node.clone();
-                Command::NoteCutOff(NoteCutOff {
+                Command::RecordUnreachable(RecordUnreachable {
                     plan,
                     node,
                     is_heard,
@@ -191,7 +198,7 @@ fn of_the_leader(state: &State) -> Vec<Command> {
                     detail: "silent".to_owned(),
                     seen_run_ms: None,
                 }));
-                commands.push(Command::GiveUpNode(GiveUpNode {
+                commands.push(Command::HandleUnreachable(HandleUnreachable {
                     plan,
                     node: node.clone(),
                     after,
@@ -217,7 +224,7 @@ fn grants(plan: PlanId, revision: u64, node: &NodeName, after: Generation) -> Ve
     ];
     let seen = |healthy| {
         let seen = |number| Evidence {
-            node: name(number),
+            node: node_name(number),
             healthy,
             age_ms: 1,
         };
@@ -247,7 +254,7 @@ async fn stages() -> Vec<(&'static str, State)> {
     let mut stages = Vec::new();
     for (stage, rig) in [
         ("unformed", Rig::unformed().await),
-        ("formed", Rig::of(3).await),
+        ("formed", Rig::with_nodes(3).await),
         ("pending", Rig::pending().await),
         ("running", Rig::running().await),
         ("staged", Rig::staged().await),
@@ -255,10 +262,10 @@ async fn stages() -> Vec<(&'static str, State)> {
         ("permitted", Rig::permitted().await),
     ] {
         stages.push((stage, (*rig.state()).clone()));
-        rig.end().await;
+        rig.shutdown().await;
     }
     // Derive more stages by applying one further command wherever it is accepted.
-    let [trust, quarantine, ..] = &of_releases()[..] else {
+    let [trust, quarantine, ..] = &release_commands()[..] else {
         unreachable!("the list starts with the trust and quarantine commands");
     };
     let more = [
@@ -286,7 +293,7 @@ async fn stages() -> Vec<(&'static str, State)> {
     for (stage, state) in stages.clone() {
         for (added, command) in &more {
             let mut state = state.clone();
-            if put(&mut state, ME, command).is_ok() {
+            if try_apply(&mut state, ME, command).is_ok() {
                 let both = format!("{stage}, {added}");
                 stages.push((both.leak(), state));
             }
@@ -295,7 +302,7 @@ async fn stages() -> Vec<(&'static str, State)> {
     stages
 }
 
-fn put(state: &mut State, member: MemberId, command: &Command) -> Result<(), Refusal> {
+fn try_apply(state: &mut State, member: MemberId, command: &Command) -> Result<(), Refusal> {
     let position = Position {
         index: state.head.applied + 1,
         term: state.head.term.number,
@@ -307,7 +314,7 @@ fn put(state: &mut State, member: MemberId, command: &Command) -> Result<(), Ref
 
 /// Compares two states, ignoring what even a rejected command advances: the clock, the applied
 /// index and the term. Idempotency keys are compared, because these commands carry none.
-fn is_same(one: &State, other: &State) -> bool {
+fn is_unchanged(one: &State, other: &State) -> bool {
     let State {
         head,
         nodes,
@@ -321,7 +328,7 @@ fn is_same(one: &State, other: &State) -> bool {
         floors,
         uploads,
     } = one;
-    let head = Head {
+    let head = ClusterMeta {
         clock: other.head.clock,
         term: other.head.term.clone(),
         applied: other.head.applied,
@@ -341,41 +348,41 @@ fn is_same(one: &State, other: &State) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_is_refused_has_changed_nothing_and_was_not_thought_impossible() {
+async fn rejected_commands_leave_state_unchanged() {
     let (mut tried, mut refused) = (BTreeSet::new(), BTreeSet::new());
     // Keep one example per command and message, which is enough to diagnose a failure.
-    let mut wrong = BTreeMap::new();
+    let mut failures = BTreeMap::new();
     for (stage, state) in stages().await {
         let commands = [
-            of_operators(),
-            of_membership(),
-            of_releases(),
-            of_several(),
-            of_hosts(&state),
-            of_the_leader(&state),
+            operator_commands(),
+            membership_commands(),
+            release_commands(),
+            shared_state_commands(),
+            host_commands(&state),
+            leader_commands(&state),
         ];
-        let mut tried_on = state.clone();
+        let mut scratch = state.clone();
         for command in commands.iter().flatten() {
             tried.insert(Command::name(command));
             for member in MEMBERS {
-                let Err(refusal) = put(&mut tried_on, member, command) else {
-                    tried_on = state.clone();
+                let Err(refusal) = try_apply(&mut scratch, member, command) else {
+                    scratch = state.clone();
                     continue;
                 };
                 let what = format!("{stage}: member {member}: {command:?}: {refusal:?}");
                 let impossible = matches!(refusal, Refusal::Internal { .. });
-                if impossible || !is_same(&tried_on, &state) {
-                    wrong
+                if impossible || !is_unchanged(&scratch, &state) {
+                    failures
                         .entry((Command::name(command), refusal.to_string()))
                         .or_insert(what);
-                    tried_on = state.clone();
+                    scratch = state.clone();
                 }
                 refused.insert(refusal.code());
             }
         }
     }
-    let wrong: Vec<_> = wrong.into_values().collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let failures: Vec<_> = failures.into_values().collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert_eq!(tried, Command::NAMES.iter().copied().collect());
     // Check that the sweep reaches a broad range of rejections. The table in `main.rs` covers each
     // one at least once.

@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::http::Ask;
+use super::http::ApiRequest;
 
 const NODES: u64 = 1_000;
 /// The loads to measure, as pairs of CLI watchers and open web pages.
@@ -24,31 +24,31 @@ const CLIENTS: usize = 64;
 /// The number of create-and-revoke pairs that each client appends.
 const PAIRS: usize = 40;
 /// The paths that an open web page polls during a roll.
-const PAGE: [&str; 2] = ["/summary", "/journal?order=newest&limit=100&plan=p-1"];
-const LAP: Duration = Duration::from_secs(2);
+const PAGE_PATHS: [&str; 2] = ["/summary", "/journal?order=newest&limit=100&plan=p-1"];
+const PAGE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for all watchers to connect before a measurement starts.
 const SETTLE: Duration = Duration::from_millis(500);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: `cargo xtask measure watchers`"]
 async fn watchers() {
-    let rig = Rig::of(NODES).await;
-    rig.create(spec(None, Strategy::default())).await;
-    rig.execute().await;
-    for path in PAGE {
-        let began = Instant::now();
+    let rig = Rig::with_nodes(NODES).await;
+    rig.create_plan(spec(None, Strategy::default())).await;
+    rig.execute_plan().await;
+    for path in PAGE_PATHS {
+        let started = Instant::now();
         for _ in 0..20 {
-            Ask::get(path).send(&rig.api).await;
+            ApiRequest::get(path).send(&rig.api).await;
         }
-        println!("{path} takes {:?}", began.elapsed() / 20);
+        println!("{path} takes {:?}", started.elapsed() / 20);
     }
     let mut rates = WATCHERS.map(|_| Vec::new());
     for round in 0..ROUNDS {
         for (watchers, rates) in WATCHERS.iter().zip(&mut rates) {
             let newest = rig.state().head.journal.last_index;
-            let watching = watch(&rig, *watchers, newest);
+            let watching = spawn_watchers(&rig, *watchers, newest);
             sleep(SETTLE).await;
-            rates.push(rate(&rig).await);
+            rates.push(measure_write_rate(&rig).await);
             drop(watching);
         }
         println!("round {round}: {rates:.0?}");
@@ -60,39 +60,39 @@ async fn watchers() {
             "measure watchers: nodes={NODES} watchers={watchers} pages={pages} entries={median:.0}/s"
         );
     }
-    rig.end().await;
+    rig.shutdown().await;
 }
 
 /// Starts the watchers and pages, which run until the returned set is dropped. Watchers alternate
 /// between the requests of `execute --wait` and `plan watch`.
-fn watch(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> JoinSet<()> {
+fn spawn_watchers(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> JoinSet<()> {
     let mut watching = JoinSet::new();
     for number in 0..pages {
         let api = rig.api.clone();
         watching.spawn(async move {
-            sleep(LAP.mul_f64(number as f64 / pages as f64)).await;
+            sleep(PAGE_POLL_INTERVAL.mul_f64(number as f64 / pages as f64)).await;
             loop {
-                for path in PAGE {
-                    let ask = Ask::get(path).header("cache-control", "max-age=1");
-                    ask.send(&api).await;
+                for path in PAGE_PATHS {
+                    let request = ApiRequest::get(path).header("cache-control", "max-age=1");
+                    request.send(&api).await;
                 }
-                sleep(LAP).await;
+                sleep(PAGE_POLL_INTERVAL).await;
             }
         });
     }
     for number in 0..watchers {
-        let ask = match number % 2 {
-            0 => Ask::post("/execute?wait=true", json!({ "plan_id": PLAN })),
-            _ => Ask::get(&format!("/plans/{PLAN}/events"))
+        let request = match number % 2 {
+            0 => ApiRequest::post("/execute?wait=true", json!({ "plan_id": PLAN })),
+            _ => ApiRequest::get(&format!("/plans/{PLAN}/events"))
                 .header("last-event-id", &format!("{newest}.0")),
         };
         let api = rig.api.clone();
         watching.spawn(async move {
-            let answer = ask.send(&api).await;
+            let response = request.send(&api).await;
             panic!(
                 "the watch ended although the plan is still running: {} {}",
-                answer.status,
-                answer.text()
+                response.status,
+                response.text()
             );
         });
     }
@@ -101,16 +101,16 @@ fn watch(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> JoinSet<(
 
 /// Returns the entries committed per second. Each client repeatedly creates a token and revokes it,
 /// so the state does not grow.
-async fn rate(rig: &Rig) -> f64 {
+async fn measure_write_rate(rig: &Rig) -> f64 {
     let client = |client: usize| async move {
         let id = format!("measured-{client}");
         for _ in 0..PAIRS {
-            rig.must(ME, token(&id, &id, Permission::Join)).await;
+            rig.must_apply(ME, token(&id, &id, Permission::Join)).await;
             let revoke = RevokeToken { id: id.clone() };
-            rig.must(ME, Command::RevokeToken(revoke)).await;
+            rig.must_apply(ME, Command::RevokeToken(revoke)).await;
         }
     };
-    let began = Instant::now();
+    let started = Instant::now();
     join_all((0..CLIENTS).map(client)).await;
-    (CLIENTS * PAIRS * 2) as f64 / began.elapsed().as_secs_f64()
+    (CLIENTS * PAIRS * 2) as f64 / started.elapsed().as_secs_f64()
 }

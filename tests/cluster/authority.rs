@@ -10,13 +10,15 @@ use aegis_updates_core::fleet::ca_replacement::Phase;
 use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint};
 use aegis_updates_server::control::member_service::{Keys, MemberService};
-use aegis_updates_server::control::peers::client::Unanswered;
-use aegis_updates_server::control::peers::wire::HostsAnswer;
+use aegis_updates_server::control::peers::client::PeerCallError;
+use aegis_updates_server::control::peers::wire::HostsResponse;
 use aegis_updates_server::control::peers::{client as peer, wire};
 use aegis_updates_server::control::service::Service;
 use tokio::net::TcpListener;
 
-use super::support::{CLUSTER, Group, Host, LATE, One, client, eventually, token, wall_now};
+use super::support::{
+    CLUSTER, Group, Host, One, WAIT_TIMEOUT, admin_call, create_token, eventually, wall_now,
+};
 
 fn phase(member_service: &MemberService) -> Option<Phase> {
     let state = member_service.replica().state();
@@ -24,8 +26,8 @@ fn phase(member_service: &MemberService) -> Option<Phase> {
 }
 
 async fn replace(member_service: &MemberService) {
-    let actor = client(token("x")).actor;
-    let begun = member_service.replace_ca(actor, None, None).await;
+    let actor = admin_call(create_token("x")).actor;
+    let begun = member_service.rotate_ca(actor, None, None).await;
     assert_eq!(begun, Ok(Reply::Done));
 }
 
@@ -48,17 +50,17 @@ async fn forger(group: &Group, authority: &Authority, id: u64) -> One {
     let at = listener.local_addr().unwrap().to_string();
     let one = group.start(Host::new(9, id, &at, &keys), listener).await;
     let peers = one.member_service.replica().member().peer_client();
-    peers.learn(1, &group.member_service(0).identity().peer);
+    peers.set_address(1, &group.member_service(0).identity().peer);
     one
 }
 
-async fn asks(forger: &One) -> Result<HostsAnswer, Unanswered> {
+async fn request_hosts(forger: &One) -> Result<HostsResponse, PeerCallError> {
     let peers = forger.member_service.replica().member().peer_client();
-    peer::ask(&peers, MemberId(1), wire::HOSTS, &(), LATE).await
+    peer::request(&peers, MemberId(1), wire::HOSTS, &(), WAIT_TIMEOUT).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ca_is_replaced_under_writes_and_the_old_one_s_key_admits_nobody() {
+async fn ca_replacement_under_writes_rejects_old_certificates() {
     // Three voters and one learner.
     let mut group = Group::of(4).await;
     group.all_vote(3).await;
@@ -67,8 +69,11 @@ async fn a_ca_is_replaced_under_writes_and_the_old_one_s_key_admits_nobody() {
         forger(&group, &group.authority, 2).await,
     ];
     for forger in &before {
-        let answer = asks(forger).await;
-        assert!(answer.is_ok(), "the old CA is still trusted: {answer:?}");
+        let response = request_hosts(forger).await;
+        assert!(
+            response.is_ok(),
+            "the old CA is still trusted: {response:?}"
+        );
     }
     group.members.iter_mut().for_each(One::tell);
     let term = group.member_service(0).consensus().term;
@@ -78,8 +83,8 @@ async fn a_ca_is_replaced_under_writes_and_the_old_one_s_key_admits_nobody() {
     eventually("it is replaced", async || {
         let number = written.fetch_add(1, Ordering::Relaxed);
         let name = format!("{}", number);
-        let taken = group.write_at(number % 4, token(&name)).await;
-        assert!(taken.is_ok(), "write {number}: {taken:?}");
+        let result = group.write_at(number % 4, create_token(&name)).await;
+        assert!(result.is_ok(), "write {number}: {result:?}");
         let all = |is: fn(&MemberService) -> bool| {
             group.members.iter().all(|one| is(&one.member_service))
         };
@@ -98,8 +103,8 @@ async fn a_ca_is_replaced_under_writes_and_the_old_one_s_key_admits_nobody() {
     }
     let after = forger(&group, &group.authority, 98).await;
     for forger in before.into_iter().chain([after]) {
-        let answer = asks(&forger).await;
-        assert!(answer.is_err(), "{answer:?}");
+        let response = request_hosts(&forger).await;
+        assert!(response.is_err(), "{response:?}");
         forger.end().await;
     }
     group.join(5).await;
@@ -119,7 +124,7 @@ async fn a_ca_is_replaced_under_writes_and_the_old_one_s_key_admits_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_off_is_waited_for_and_goes_on_from_its_files() {
+async fn ca_replacement_waits_for_stopped_member() {
     let mut group = Group::of(3).await;
     group.all_vote(3).await;
     let leader = group.member_service(group.leader()).replica().me();
@@ -136,12 +141,15 @@ async fn a_member_that_is_off_is_waited_for_and_goes_on_from_its_files() {
             .iter()
             .position(|one| one.id() == leader)
             .unwrap();
-        let leads = group.members[here].member_service.clone();
-        eventually("the phase begins", async || phase(&leads) == Some(due)).await;
+        let leader_service = group.members[here].member_service.clone();
+        eventually("the phase begins", async || {
+            phase(&leader_service) == Some(due)
+        })
+        .await;
         let host = group.members.remove(at).end().await;
         let away = format!("node-{}", host.number);
         eventually("only it is waited for", async || {
-            let waits = leads.explain().await.unwrap_or_default();
+            let waits = leader_service.explain().await.unwrap_or_default();
             let wait = waits.into_iter().find(|wait| wait.code == "replacing_ca");
             wait.is_some_and(|wait| wait.detail.ends_with(&format!("yet: {away}")))
         })
@@ -149,7 +157,7 @@ async fn a_member_that_is_off_is_waited_for_and_goes_on_from_its_files() {
         // Wait until the stopped member's last sample has expired.
         tokio::time::sleep(HEALTH_AGE_MAX.as_duration() + Duration::from_secs(1)).await;
         assert_eq!(
-            phase(&leads),
+            phase(&leader_service),
             Some(due),
             "the phase must wait for the stopped member"
         );

@@ -10,13 +10,13 @@ use aegis_updates_core::state_machine::commands::{Command, CreateToken};
 use aegis_updates_raft::member::Timing;
 use aegis_updates_server::control::member_service::LocalHost;
 use aegis_updates_server::control::peers::wire::{HostCheck, HostCheckRequest};
-use aegis_updates_server::control::service::Call;
+use aegis_updates_server::control::service::WriteRequest;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 pub const CLUSTER: &str = "paper";
 /// The default timeout for anything that a test waits for.
-pub const LATE: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Raft timing that is slower than in production, because the tests share two cores with other
 /// work.
 pub const TIMING: Timing = Timing {
@@ -26,10 +26,10 @@ pub const TIMING: Timing = Timing {
 };
 
 /// A stub host without a database. It passes every check and always reports ready.
-pub struct NoHost;
+pub struct StubHost;
 
-impl LocalHost for NoHost {
-    fn look(&self, _: HostCheckRequest, _: Vec<String>) -> BoxFuture<'_, HostCheck> {
+impl LocalHost for StubHost {
+    fn check_release(&self, _: HostCheckRequest, _: Vec<String>) -> BoxFuture<'_, HostCheck> {
         Box::pin(async {
             HostCheck {
                 disk_free_bytes: Some(1),
@@ -45,8 +45,8 @@ impl LocalHost for NoHost {
 }
 
 /// Wraps `command` in a call from a client with the admin role.
-pub fn client(command: Command) -> Call {
-    Call {
+pub fn admin_call(command: Command) -> WriteRequest {
+    WriteRequest {
         actor: Principal::Token {
             id: "test".to_owned(),
             role: Role::Admin,
@@ -59,7 +59,7 @@ pub fn client(command: Command) -> Call {
 
 /// Returns a command that creates the token `name`. Tests use it as a write that is easy to look
 /// up.
-pub fn token(name: &str) -> Command {
+pub fn create_token(name: &str) -> Command {
     Command::CreateToken(CreateToken {
         id: name.to_owned(),
         hash: Digest::of(name.as_bytes()),
@@ -71,10 +71,10 @@ pub fn token(name: &str) -> Command {
 
 /// Polls until the condition holds, and panics on timeout. Some conditions have no event to wait
 /// for.
-pub async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let end = Instant::now() + LATE;
-    while !is_so().await {
-        assert!(Instant::now() < end, "not within {LATE:?}: {what}");
+pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let end = Instant::now() + WAIT_TIMEOUT;
+    while !condition().await {
+        assert!(Instant::now() < end, "not within {WAIT_TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -6,19 +6,19 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use aegis_updates_core::base::ids::{Generation, NodeName};
 use aegis_updates_core::base::limits::CLOCK_SKEW_MAX;
 use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_raft::store::{HostClock, Moment, SystemClock};
+use aegis_updates_raft::store::{ClockReading, HostClock, SystemClock};
 
-use super::support::{Group, eventually, token};
+use super::support::{Group, create_token, eventually};
 
 const TEN_YEARS_MS: i64 = 10 * 365 * 86_400_000;
 
 /// The system clock with an adjustable wall-time offset.
-pub struct SetClock {
+pub struct OffsetClock {
     real: SystemClock,
     pub ahead_ms: AtomicI64,
 }
 
-impl SetClock {
+impl OffsetClock {
     pub fn new() -> Self {
         Self {
             real: SystemClock::new().unwrap(),
@@ -27,11 +27,11 @@ impl SetClock {
     }
 }
 
-impl HostClock for SetClock {
-    fn now(&self) -> Moment {
+impl HostClock for OffsetClock {
+    fn now(&self) -> ClockReading {
         let real = self.real.now();
         let wall_ms = real.wall_ms + self.ahead_ms.load(Ordering::Relaxed);
-        Moment { wall_ms, ..real }
+        ClockReading { wall_ms, ..real }
     }
 }
 
@@ -52,7 +52,7 @@ pub fn sample() -> Sample {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_ten_years_ahead_pushes_nothing_and_one_ten_years_behind_holds_nothing_back() {
+async fn replicated_time_ignores_skewed_leader_clock() {
     let group = Group::of(3).await;
     group.all_vote(3).await;
     let started_ms = SystemClock::new().unwrap().now().wall_ms;
@@ -69,7 +69,7 @@ async fn a_leader_ten_years_ahead_pushes_nothing_and_one_ten_years_behind_holds_
         // The replicated time does not advance until the leader has samples from a majority.
         eventually("the replicated time advances", async || {
             written += 1;
-            let name = token(&format!("{number}-{written}"));
+            let name = create_token(&format!("{number}-{written}"));
             let _ = group.write_at(leader, name).await;
             for (at, one) in group.members.iter().enumerate() {
                 let node: NodeName = format!("node-{}", at + 1).parse().unwrap();

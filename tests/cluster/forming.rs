@@ -6,17 +6,19 @@ use aegis_updates_core::base::limits::QUORUM_ACK_AGE_MAX;
 use aegis_updates_core::state_machine::commands::{CloseMembership, Command};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::Reply;
-use aegis_updates_server::control::service::{MembershipAct, Service, WriteError};
+use aegis_updates_server::control::service::{MembershipAction, Service, WriteError};
 
-use super::support::{Group, LATE, client, eventually, token};
+use super::support::{Group, WAIT_TIMEOUT, admin_call, create_token, eventually};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_vote_and_a_write_at_a_follower_is_read_at_another() {
+async fn write_at_follower_is_readable_at_every_member() {
     let group = Group::of(3).await;
     group.all_vote(3).await;
     let leader = group.leader();
     let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let written = group.write_at(one, token("written-at-a-follower")).await;
+    let written = group
+        .write_at(one, create_token("written-at-a-follower"))
+        .await;
     assert!(matches!(written, Ok(Reply::Token { .. })), "{written:?}");
     for at in [leader, one, other] {
         let reading = group
@@ -45,7 +47,7 @@ async fn three_members_vote_and_a_write_at_a_follower_is_read_at_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_members_are_one_voter_and_leadership_moves_when_asked() {
+async fn third_member_adds_voters_and_leadership_transfers() {
     let mut group = Group::of(2).await;
     let seen = group.member_service(0).consensus();
     assert_eq!((seen.voters.len(), seen.learners.len()), (1, 1));
@@ -53,10 +55,10 @@ async fn two_members_are_one_voter_and_leadership_moves_when_asked() {
     group.all_vote(3).await;
     let to = (group.leader() + 1) % 3;
     let name = group.member_service(to).identity().node;
-    let actor = client(token("x")).actor;
+    let actor = admin_call(create_token("x")).actor;
     // Send the request to the third member, which must forward it to the leader.
-    let asked = group.member_service((to + 1) % 3);
-    let moved = asked.transfer_leader(actor, None, name).await;
+    let third_member = group.member_service((to + 1) % 3);
+    let moved = third_member.transfer_leader(actor, None, name).await;
     assert_eq!(moved, Ok(Reply::Done));
     eventually("the transfer target is the leader", async || {
         group.leader() == to
@@ -66,15 +68,15 @@ async fn two_members_are_one_voter_and_leadership_moves_when_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_leaves_and_its_name_is_free() {
+async fn removed_member_name_can_be_reused() {
     let mut group = Group::of(3).await;
     group.all_vote(3).await;
     let gone = (group.leader() + 1) % 3;
     let name = group.member_service(gone).identity().node;
-    let actor = client(token("x")).actor;
+    let actor = admin_call(create_token("x")).actor;
     let leader = group.member_service(group.leader());
     let removed = leader
-        .change_member(actor, None, name.clone(), MembershipAct::Remove)
+        .change_member(actor, None, name.clone(), MembershipAction::Remove)
         .await;
     assert_eq!(removed, Ok(Reply::Done));
     let state = leader.read(Consistency::Linearizable).await.unwrap().state;
@@ -93,7 +95,7 @@ async fn a_removed_member_leaves_and_its_name_is_free() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_only_a_leader_decides_cannot_be_carried() {
+async fn leader_only_command_is_not_forwarded() {
     let group = Group::of(3).await;
     group.all_vote(3).await;
     let follower = (group.leader() + 1) % 3;
@@ -104,24 +106,24 @@ async fn what_only_a_leader_decides_cannot_be_carried() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_demoted_member_stays_a_learner_until_it_is_promoted() {
+async fn demoted_member_stays_learner_until_promoted() {
     let group = Group::of(3).await;
     group.all_vote(3).await;
     let at = (group.leader() + 1) % 3;
     let name = group.member_service(at).identity().node;
     let member = group.members[at].id();
     let leader = group.member_service(group.leader());
-    let actor = client(token("x")).actor;
+    let actor = admin_call(create_token("x")).actor;
     let change = async |act| {
         leader
             .change_member(actor.clone(), None, name.clone(), act)
             .await
     };
-    assert_eq!(change(MembershipAct::Demote).await, Ok(Reply::Done));
+    assert_eq!(change(MembershipAction::Demote).await, Ok(Reply::Done));
     // Wait longer than the interval at which the leader promotes eligible learners.
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     assert!(leader.consensus().learners.contains(&member));
-    assert_eq!(change(MembershipAct::Promote).await, Ok(Reply::Done));
+    assert_eq!(change(MembershipAction::Promote).await, Ok(Reply::Done));
     assert!(leader.consensus().voters.contains(&member));
     group.end().await;
 }
@@ -129,8 +131,11 @@ async fn a_demoted_member_stays_a_learner_until_it_is_promoted() {
 /// A membership change takes effect before it is committed. One that loses the quorum could not be
 /// undone, so the leader must reject it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_change_of_votes_leaves_more_silent_voters_than_the_quorum_bears() {
-    for (count, act) in [(2, MembershipAct::Promote), (3, MembershipAct::Remove)] {
+async fn membership_change_that_loses_quorum_is_rejected() {
+    for (count, act) in [
+        (2, MembershipAction::Promote),
+        (3, MembershipAction::Remove),
+    ] {
         let mut group = Group::of(count).await;
         group.all_vote(if count == 2 { 1 } else { 3 }).await;
         let name = |at| group.member_service(at).identity().node;
@@ -147,12 +152,12 @@ async fn no_change_of_votes_leaves_more_silent_voters_than_the_quorum_bears() {
         let leader = group.member_service(group.leader());
         eventually("the leader sees the member as unreachable", async || {
             let known = leader.replica().consensus().replication[&member];
-            let silent = known.last_contact_age;
-            silent.is_none_or(|age| age > QUORUM_ACK_AGE_MAX.as_duration())
+            let contact_age = known.last_contact_age;
+            contact_age.is_none_or(|age| age > QUORUM_ACK_AGE_MAX.as_duration())
         })
         .await;
         let change = async |node, act| {
-            let actor = client(token("x")).actor;
+            let actor = admin_call(create_token("x")).actor;
             leader.change_member(actor, None, node, act).await
         };
         let refused = change(changed, act).await;
@@ -161,8 +166,11 @@ async fn no_change_of_votes_leaves_more_silent_voters_than_the_quorum_bears() {
             Err(WriteError::Refused(Refusal::WouldLoseQuorum { .. }))
         );
         assert!(expected, "{refused:?}");
-        assert_eq!(change(lost, MembershipAct::Remove).await, Ok(Reply::Done));
-        let written = group.write_at(0, token("after")).await;
+        assert_eq!(
+            change(lost, MembershipAction::Remove).await,
+            Ok(Reply::Done)
+        );
+        let written = group.write_at(0, create_token("after")).await;
         assert!(written.is_ok(), "{written:?}");
         group.end().await;
     }
@@ -170,14 +178,19 @@ async fn no_change_of_votes_leaves_more_silent_voters_than_the_quorum_bears() {
 
 /// A joint-consensus change takes two log entries, and its initiator may stop between them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_that_is_half_done_is_finished_by_whoever_leads() {
+async fn leader_finishes_abandoned_joint_change() {
     let group = Group::of(3).await;
     group.all_vote(3).await;
     let leader = group.leader();
     let at = (leader + 1) % 3;
     let member = group.members[at].id();
     let member_service = group.member_service(leader);
-    let mut change = Box::pin(member_service.replica().member().demote(member.0, LATE));
+    let mut change = Box::pin(
+        member_service
+            .replica()
+            .member()
+            .demote(member.0, WAIT_TIMEOUT),
+    );
     // Poll the change only once, so that its second entry is never proposed.
     assert!(futures_util::poll!(&mut change).is_pending());
     eventually("the first half is applied", async || {

@@ -23,8 +23,8 @@ use super::support::Group;
 const WRITERS: [usize; 3] = [1, 64, 256];
 /// The two systems are measured in alternating intervals, because a machine's speed varies over
 /// time.
-const TURNS: u32 = 10;
-const TURN: Duration = Duration::from_secs(1);
+const INTERVALS: u32 = 10;
+const INTERVAL: Duration = Duration::from_secs(1);
 /// The unmeasured start of each interval. It absorbs the other system's pending disk writes.
 const WARM_UP: Duration = Duration::from_millis(300);
 /// The payload size, which is about that of a host's report for one step.
@@ -48,7 +48,7 @@ async fn commits() {
                 async move {
                     let epoch = NUMBER.fetch_add(1, Ordering::Relaxed);
                     let write = Command::InvalidateCache(InvalidateCache { keys, epoch });
-                    let written = service.submit(super::calls::client(write)).await;
+                    let written = service.submit(super::calls::admin_call(write)).await;
                     assert_eq!(written.unwrap(), Reply::Done);
                 }
             }
@@ -58,48 +58,50 @@ async fn commits() {
             let connection = connect(&etcd).await;
             theirs.push(move || put(connection.clone(), etcd.clone(), writer));
         }
-        let (mut ours_took, mut theirs_took) = (Vec::new(), Vec::new());
-        for _ in 0..TURNS {
-            ours_took.extend(measured(ours.clone()).await);
-            theirs_took.extend(measured(theirs.iter().cloned()).await);
+        let (mut our_latencies, mut etcd_latencies) = (Vec::new(), Vec::new());
+        for _ in 0..INTERVALS {
+            our_latencies.extend(measure_interval(ours.clone()).await);
+            etcd_latencies.extend(measure_interval(theirs.iter().cloned()).await);
         }
-        told("ours", writers, ours_took);
+        print_result("ours", writers, our_latencies);
         if etcd.is_some() {
-            told("etcd", writers, theirs_took);
+            print_result("etcd", writers, etcd_latencies);
         }
     }
     group.end().await;
 }
 
 /// Runs the writers for one interval and returns the latency of each write.
-async fn measured<W: Future<Output = ()> + Send + 'static>(
+async fn measure_interval<W: Future<Output = ()> + Send + 'static>(
     writers: impl Iterator<Item = impl Fn() -> W + Send + 'static>,
 ) -> Vec<Duration> {
     let began = Instant::now() + WARM_UP;
-    let end = began + TURN;
+    let end = began + INTERVAL;
     let mut tasks = JoinSet::new();
     for write in writers {
         tasks.spawn(async move {
-            let mut took = Vec::new();
+            let mut latencies = Vec::new();
             while Instant::now() < end {
-                let asked = Instant::now();
+                let sent_at = Instant::now();
                 write().await;
-                if asked >= began {
-                    took.push(asked.elapsed());
+                if sent_at >= began {
+                    latencies.push(sent_at.elapsed());
                 }
             }
-            took
+            latencies
         });
     }
     tasks.join_all().await.concat()
 }
 
-fn told(who: &str, writers: usize, mut took: Vec<Duration>) {
-    took.sort_unstable();
-    let rate = took.len() as f64 / (TURN * TURNS).as_secs_f64();
-    let at = |share: f64| took[((took.len() - 1) as f64 * share) as usize].as_secs_f64() * 1_000.0;
+fn print_result(system: &str, writers: usize, mut latencies: Vec<Duration>) {
+    latencies.sort_unstable();
+    let rate = latencies.len() as f64 / (INTERVAL * INTERVALS).as_secs_f64();
+    let at = |share: f64| {
+        latencies[((latencies.len() - 1) as f64 * share) as usize].as_secs_f64() * 1_000.0
+    };
     println!(
-        "measure commits: who={who} writers={writers} rate={rate:.0} p50_ms={:.2} p99_ms={:.2}",
+        "measure commits: who={system} writers={writers} rate={rate:.0} p50_ms={:.2} p99_ms={:.2}",
         at(0.5),
         at(0.99)
     );
@@ -108,8 +110,8 @@ fn told(who: &str, writers: usize, mut took: Vec<Duration>) {
 async fn connect(etcd: &str) -> SendRequest<Full<Bytes>> {
     let stream = TcpStream::connect(etcd).await.unwrap();
     stream.set_nodelay(true).unwrap();
-    let shaken = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-    let (sender, connection) = shaken.unwrap();
+    let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+    let (sender, connection) = handshake.unwrap();
     tokio::spawn(connection);
     sender
 }
@@ -130,9 +132,9 @@ async fn put(mut connection: SendRequest<Full<Bytes>>, etcd: String, writer: usi
         .header("te", "trailers")
         .body(Full::new(Bytes::from(frame)))
         .unwrap();
-    let answer = connection.send_request(request).await.unwrap();
-    let answered = answer.into_body().collect().await.unwrap();
-    let status = answered
+    let response = connection.send_request(request).await.unwrap();
+    let body = response.into_body().collect().await.unwrap();
+    let status = body
         .trailers()
         .and_then(|trailers| trailers.get("grpc-status"));
     assert_eq!(status.unwrap(), "0");

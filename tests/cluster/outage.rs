@@ -4,42 +4,42 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_api::member::{Consistency, Reading};
+use aegis_updates_api::member::{Consistency, StateRead};
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_server::control::member_service::MemberService;
-use aegis_updates_server::control::service::{MembershipAct, Service, Unavailable, WriteError};
+use aegis_updates_server::control::service::{MembershipAction, Service, Unavailable, WriteError};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::support::{Group, client, eventually, token};
+use super::support::{Group, admin_call, create_token, eventually};
 
 /// The write timeout plus a margin.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(2_500);
+const RESPONSE_TIME_MAX: Duration = Duration::from_millis(2_500);
 /// The number of clients that are writing when the quorum is lost.
 const CLIENTS: usize = 10;
 /// The number of writes sent after the quorum is lost.
 const REQUESTS: usize = 100;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_others_go_on_when_their_leader_is_cut_off() {
+async fn majority_continues_when_leader_is_partitioned() {
     let group = Group::of(3).await;
     group.all_vote(3).await;
     let old = group.leader();
     let other = (old + 1) % 3;
-    group.write_at(old, token("before")).await.unwrap();
+    group.write_at(old, create_token("before")).await.unwrap();
     group.cuts.cut(group.members[old].id());
     eventually("a write is accepted again", async || {
         // An attempt with an unknown outcome may have been applied, and retries are then rejected
         // as duplicates.
-        let written = group.write_at(other, token("after")).await.is_ok();
+        let written = group.write_at(other, create_token("after")).await.is_ok();
         written || group.has(other, "after")
     })
     .await;
-    let late = group.write_at(old, token("at-the-old-leader")).await;
+    let late = group.write_at(old, create_token("at-the-old-leader")).await;
     assert!(is_unavailable(&late), "{late:?}");
     group.cuts.heal();
     eventually(
@@ -64,19 +64,19 @@ async fn the_others_go_on_when_their_leader_is_cut_off() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_alone_answers_every_request_in_time_and_reads_locally() {
+async fn isolated_leader_responds_in_time_and_reads_locally() {
     let group = Group::of(3).await;
     group.all_vote(3).await;
     let leader = group.leader();
-    a_member_is_left_alone(group, leader).await;
+    check_isolated_member(group, leader).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_alone_answers_every_request_in_time_and_reads_locally() {
+async fn isolated_follower_responds_in_time_and_reads_locally() {
     let group = Group::of(3).await;
     group.all_vote(3).await;
     let follower = (group.leader() + 1) % 3;
-    a_member_is_left_alone(group, follower).await;
+    check_isolated_member(group, follower).await;
 }
 
 /// Isolates one member while clients write to it continuously, sends many more requests, and checks
@@ -84,13 +84,13 @@ async fn a_follower_alone_answers_every_request_in_time_and_reads_locally() {
 ///
 /// Each request gets its own task, as a connection does. Requests that share a task starve each
 /// other.
-async fn a_member_is_left_alone(group: Group, alone: usize) {
+async fn check_isolated_member(group: Group, isolated: usize) {
     let group = Arc::new(group);
     let (cut, is_cut) = watch::channel(false);
     let busy = (0..CLIENTS).map(|client| {
-        tokio::spawn(writes_until_cut(
+        tokio::spawn(write_until_partitioned(
             group.clone(),
-            alone,
+            isolated,
             client,
             is_cut.clone(),
         ))
@@ -98,22 +98,28 @@ async fn a_member_is_left_alone(group: Group, alone: usize) {
     let busy: Vec<_> = busy.collect();
     let last = format!("busy-{}-5", CLIENTS - 1);
     eventually("the clients are well under way", async || {
-        group.has(alone, &last)
+        group.has(isolated, &last)
     })
     .await;
-    for at in (0..3).filter(|at| *at != alone) {
+    for at in (0..3).filter(|at| *at != isolated) {
         group.cuts.cut(group.members[at].id());
     }
     cut.send_replace(true);
 
-    let after = (0..REQUESTS)
-        .map(|number| tokio::spawn(write(group.clone(), alone, format!("after-{number}"), true)));
+    let after = (0..REQUESTS).map(|number| {
+        tokio::spawn(write(
+            group.clone(),
+            isolated,
+            format!("after-{number}"),
+            true,
+        ))
+    });
     let after: Vec<_> = after.collect();
-    other_requests(&group, alone).await;
+    check_other_requests(&group, isolated).await;
     let mut written = Vec::new();
     for one in after {
         let one = one.await.unwrap();
-        assert!(one.answer.is_err(), "written without quorum: {one:?}");
+        assert!(one.response.is_err(), "written without quorum: {one:?}");
         written.push(one);
     }
     for client in busy {
@@ -125,14 +131,14 @@ async fn a_member_is_left_alone(group: Group, alone: usize) {
     );
 
     let local = group
-        .member_service(alone)
+        .member_service(isolated)
         .read(Consistency::Local)
         .await
         .unwrap();
     assert!(local.state.tokens.contains_key("busy-0-0"));
     assert!(local.stale_ms.is_some_and(|age| age >= 1_000), "{local:?}");
     group.cuts.heal();
-    let reading = eventually_read(&group, alone).await;
+    let reading = eventually_read(&group, isolated).await;
     for one in &written {
         one.check(reading.state.tokens.contains_key(&one.name));
     }
@@ -143,17 +149,20 @@ async fn a_member_is_left_alone(group: Group, alone: usize) {
 }
 
 /// Checks that no other kind of request waits for a quorum longer than a write does.
-async fn other_requests(group: &Arc<Group>, alone: usize) {
-    let other = group.member_service((alone + 1) % 3).identity().node;
-    let mut asked = JoinSet::new();
+async fn check_other_requests(group: &Arc<Group>, isolated: usize) {
+    let other = group.member_service((isolated + 1) % 3).identity().node;
+    let mut requests = JoinSet::new();
     let ask = |what: &'static str,
                of: fn(Arc<MemberService>, NodeName) -> BoxFuture<'static, ()>| {
-        in_time(
+        assert_in_time(
             what,
-            of(group.members[alone].member_service.clone(), other.clone()),
+            of(
+                group.members[isolated].member_service.clone(),
+                other.clone(),
+            ),
         )
     };
-    asked.spawn(ask("a linearizable read", |one, _| {
+    requests.spawn(ask("a linearizable read", |one, _| {
         Box::pin(async move {
             let read = one.read(Consistency::Linearizable).await;
             let lost = read.expect_err("there is no quorum");
@@ -163,64 +172,67 @@ async fn other_requests(group: &Arc<Group>, alone: usize) {
             ));
         })
     }));
-    asked.spawn(ask("a transfer", |one, other| {
+    requests.spawn(ask("a transfer", |one, other| {
         Box::pin(async move {
             let moved = one.transfer_leader(actor(), None, other).await;
             assert!(is_unavailable(&moved), "{moved:?}");
         })
     }));
-    asked.spawn(ask("a demotion", |one, other| {
+    requests.spawn(ask("a demotion", |one, other| {
         Box::pin(async move {
-            let act = MembershipAct::Demote;
+            let act = MembershipAction::Demote;
             let demoted = one.change_member(actor(), None, other, act).await;
             assert!(is_unavailable(&demoted), "{demoted:?}");
         })
     }));
     // An isolated leader serves `explain` and `hosts` from its own view. An isolated follower
     // cannot reach the leader.
-    asked.spawn(ask("explain", |one, _| {
+    requests.spawn(ask("explain", |one, _| {
         Box::pin(async move {
             let lost = one.explain().await.err();
             assert_ne!(lost, Some(Unavailable::ShuttingDown));
         })
     }));
-    asked.spawn(ask("the hosts", |one, _| {
+    requests.spawn(ask("the hosts", |one, _| {
         Box::pin(async move {
             assert_eq!(one.hosts().await.len(), 3);
         })
     }));
-    while let Some(answered) = asked.join_next().await {
+    while let Some(answered) = requests.join_next().await {
         answered.unwrap();
     }
 }
 
 fn actor() -> Principal {
-    client(token("x")).actor
+    admin_call(create_token("x")).actor
 }
 
 #[derive(Debug)]
 struct Write {
     name: String,
     was_in_flight: bool,
-    answer: Result<Reply, WriteError>,
+    response: Result<Reply, WriteError>,
 }
 
 impl Write {
     /// Checks the response against `is_present`: whether the write exists after the partition
     /// heals.
-    fn check(&self, is_there: bool) {
-        match &self.answer {
-            Ok(_) => assert!(is_there, "acknowledged and lost: {self:?}"),
+    fn check(&self, is_present: bool) {
+        match &self.response {
+            Ok(_) => assert!(is_present, "acknowledged and lost: {self:?}"),
             Err(WriteError::OutcomeUnknown) => {}
             Err(WriteError::NotWritten(Unavailable::QuorumLost | Unavailable::NoLeader)) => {
-                assert!(!is_there, "reported as not written, but present: {self:?}");
+                assert!(
+                    !is_present,
+                    "reported as not written, but present: {self:?}"
+                );
             }
             Err(other) => panic!("unexpected error: {other:?}"),
         }
     }
 }
 
-async fn writes_until_cut(
+async fn write_until_partitioned(
     group: Arc<Group>,
     at: usize,
     client: usize,
@@ -237,25 +249,25 @@ async fn writes_until_cut(
 }
 
 async fn write(group: Arc<Group>, at: usize, name: String, was_in_flight: bool) -> Write {
-    let answer = in_time(&name, group.write_at(at, token(&name))).await;
+    let response = assert_in_time(&name, group.write_at(at, create_token(&name))).await;
     Write {
         name,
         was_in_flight,
-        answer,
+        response,
     }
 }
 
-async fn in_time<T>(what: &str, request: impl Future<Output = T>) -> T {
+async fn assert_in_time<T>(what: &str, request: impl Future<Output = T>) -> T {
     let began = Instant::now();
-    let answer = request.await;
+    let response = request.await;
     let took = began.elapsed();
-    assert!(took <= ANSWERED_WITHIN, "{what} took {took:?}");
-    answer
+    assert!(took <= RESPONSE_TIME_MAX, "{what} took {took:?}");
+    response
 }
 
-fn is_unavailable(answer: &Result<Reply, WriteError>) -> bool {
+fn is_unavailable(response: &Result<Reply, WriteError>) -> bool {
     matches!(
-        answer,
+        response,
         Err(
             WriteError::NotWritten(Unavailable::QuorumLost | Unavailable::NoLeader)
                 | WriteError::OutcomeUnknown
@@ -263,7 +275,7 @@ fn is_unavailable(answer: &Result<Reply, WriteError>) -> bool {
     )
 }
 
-async fn eventually_read(group: &Group, at: usize) -> Reading {
+async fn eventually_read(group: &Group, at: usize) -> StateRead {
     let mut reading = None;
     eventually("a linearizable read is answered again", async || {
         reading = group

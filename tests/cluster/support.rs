@@ -15,17 +15,17 @@ use aegis_updates_core::state_machine::commands::{
 use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_raft::application::Node as Seat;
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::member::{self, ImagePolicy, Member, Peers};
-use aegis_updates_raft::network::{Faults, JOIN, Kind, Verdict, ask_to_join};
+use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy};
+use aegis_updates_raft::network::{FaultAction, Faults, JOIN, MessageKind, request_join};
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use aegis_updates_raft::store::{self, Presence, Store};
-use aegis_updates_server::control::evidence::Evidence;
-use aegis_updates_server::control::machine::Machine;
+use aegis_updates_server::control::evidence::SampleStore;
+use aegis_updates_server::control::machine::StateMachine;
 use aegis_updates_server::control::member_service::{Keys, LocalHost, MemberService};
-use aegis_updates_server::control::peers::server::{Slot, handler};
+use aegis_updates_server::control::peers::server::{ServiceCell, handler};
 use aegis_updates_server::control::peers::wire;
 use aegis_updates_server::control::peers::wire::{
-    Admitted, HostCheck, HostCheckRequest, JoinAnswer, JoinAsk,
+    Admitted, HostCheck, HostCheckRequest, JoinRequest, JoinResponse,
 };
 use aegis_updates_server::control::replica::{Replica, Timeouts};
 use aegis_updates_server::control::service::{Service, WriteError};
@@ -38,8 +38,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::clocks::{SetClock, sample};
-pub use crate::calls::{CLUSTER, LATE, NoHost, TIMING, client, eventually, token};
+use super::clocks::{OffsetClock, sample};
+pub use crate::calls::{
+    CLUSTER, StubHost, TIMING, WAIT_TIMEOUT, admin_call, create_token, eventually,
+};
 
 const SECRET: [u8; 32] = [7; 32];
 
@@ -48,12 +50,12 @@ const SECRET: [u8; 32] = [7; 32];
 pub struct Cuts(Mutex<BTreeSet<u64>>);
 
 impl Faults for Cuts {
-    fn before(&self, from: u64, to: u64, _: Kind) -> Verdict {
+    fn before(&self, from: u64, to: u64, _: MessageKind) -> FaultAction {
         let cut = self.0.lock().unwrap();
         if cut.contains(&from) || cut.contains(&to) {
-            Verdict::Refuse
+            FaultAction::Refuse
         } else {
-            Verdict::Pass
+            FaultAction::Pass
         }
     }
 }
@@ -71,7 +73,7 @@ impl Cuts {
 /// One running member and its background tasks.
 pub struct One {
     pub member_service: Arc<MemberService>,
-    pub clock: Arc<SetClock>,
+    pub clock: Arc<OffsetClock>,
     stop: watch::Sender<bool>,
     work: JoinSet<()>,
     host: Host,
@@ -93,7 +95,7 @@ impl Host {
             peer: peer.to_owned(),
             dir: TempDir::new().unwrap(),
         };
-        Files(host.dir.path().to_owned()).keep(keys).unwrap();
+        Files(host.dir.path().to_owned()).save_keys(keys).unwrap();
         host
     }
 
@@ -110,15 +112,19 @@ impl Host {
 struct Files(PathBuf);
 
 impl LocalHost for Files {
-    fn look(&self, ask: HostCheckRequest, origins: Vec<String>) -> BoxFuture<'_, HostCheck> {
-        NoHost.look(ask, origins)
+    fn check_release(
+        &self,
+        ask: HostCheckRequest,
+        origins: Vec<String>,
+    ) -> BoxFuture<'_, HostCheck> {
+        StubHost.check_release(ask, origins)
     }
 
     fn database_ready(&self) -> bool {
         true
     }
 
-    fn keep(&self, keys: &Keys) -> Result<(), pki::Error> {
+    fn save_keys(&self, keys: &Keys) -> Result<(), pki::Error> {
         Authority::save(&keys.authorities, &self.0)?;
         keys.credentials.save(&self.0)
     }
@@ -227,7 +233,7 @@ impl Group {
             token: None,
             version: None,
         };
-        let form = replica.own(Command::FormCluster(founder));
+        let form = replica.member_request(Command::FormCluster(founder));
         eventually("the cluster is formed", async || {
             let _ = replica.submit(form.clone()).await;
             replica.state().head.cluster.is_some()
@@ -256,7 +262,7 @@ impl Group {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let request = Request::create().unwrap();
-        let ask = JoinAsk {
+        let ask = JoinRequest {
             owned_by: None,
             joiner: JoinCluster {
                 token: Digest::of(secret.as_bytes()),
@@ -317,10 +323,10 @@ impl Group {
             fatal.clone(),
         )
         .unwrap();
-        let (machine, published) = Machine::new(fatal);
-        let slot: Slot = Arc::new(OnceLock::new());
+        let (machine, published) = StateMachine::new(fatal);
+        let slot: ServiceCell = Arc::new(OnceLock::new());
         let peer = listener.local_addr().unwrap().to_string();
-        let peers = Peers {
+        let peers = PeerSettings {
             listener,
             credentials: keys.credentials.clone(),
             handler: handler(slot.clone()),
@@ -332,13 +338,13 @@ impl Group {
         };
         let settings = member::Settings {
             timing: TIMING,
-            images: ImagePolicy::default(),
+            snapshots: RaftSnapshotPolicy::default(),
         };
         let member = Member::start(settings, store, machine, peers)
             .await
             .unwrap();
-        let evidence = Arc::new(Evidence::default());
-        let clock = Arc::new(SetClock::new());
+        let evidence = Arc::new(SampleStore::default());
+        let clock = Arc::new(OffsetClock::new());
         let timeouts = Timeouts::default();
         let replica = Replica::new(member, published, evidence.clone(), clock.clone(), timeouts);
         let identity = Identity {
@@ -356,8 +362,11 @@ impl Group {
         let (stop, stopped) = watch::channel(false);
         let mut work = JoinSet::new();
         work.spawn(reconciler::run(replica.clone(), evidence, stopped.clone()));
-        work.spawn(term::tick(replica, stopped.clone()));
-        work.spawn(member_service::keep(member_service.clone(), stopped));
+        work.spawn(term::run_ticks(replica, stopped.clone()));
+        work.spawn(member_service::maintain_membership(
+            member_service.clone(),
+            stopped,
+        ));
         One {
             member_service,
             clock,
@@ -373,7 +382,7 @@ impl Group {
 
     /// Submits a client's write to the member at index `at`.
     pub async fn write_at(&self, at: usize, command: Command) -> Result<Reply, WriteError> {
-        self.member_service(at).submit(client(command)).await
+        self.member_service(at).submit(admin_call(command)).await
     }
 
     /// Waits until every member sees `count` voters and no membership change in progress.
@@ -409,18 +418,18 @@ impl Group {
 
 /// Sends a join request until it is accepted. A member that has just joined may not yet know who
 /// holds the CA's key.
-async fn ask_in(door: &Identity, ask: &JoinAsk) -> Admitted {
+async fn ask_in(door: &Identity, ask: &JoinRequest) -> Admitted {
     let fingerprint = *door.ca_fingerprint.as_bytes();
-    let end = Instant::now() + LATE;
+    let end = Instant::now() + WAIT_TIMEOUT;
     loop {
         let request = http::Request::post(JOIN)
             .body(Bytes::from(wire::encode(ask).unwrap()))
             .unwrap();
-        let answer = ask_to_join(&door.peer, fingerprint, request, LATE)
+        let answer = request_join(&door.peer, fingerprint, request, WAIT_TIMEOUT)
             .await
             .unwrap();
         match wire::decode(answer.body()).unwrap() {
-            JoinAnswer::Admitted(admitted) => return admitted,
+            JoinResponse::Admitted(admitted) => return admitted,
             other => assert!(Instant::now() < end, "not admitted: {other:?}"),
         }
         sleep(Duration::from_millis(50)).await;

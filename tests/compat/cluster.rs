@@ -7,7 +7,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use aegis_updates_testbed::api::Api;
-use aegis_updates_testbed::cluster::end::{end_all_below, processes_below};
+use aegis_updates_testbed::cluster::end::{kill_processes_under, processes_under};
 use aegis_updates_testbed::origin::Origin;
 use aegis_updates_testbed::wait;
 use rustix::process::{Pid, Signal, kill_process};
@@ -157,8 +157,10 @@ impl Cluster {
         };
         // A token may make 50 requests a second to each member.
         tokio::time::sleep(Duration::from_millis(25)).await;
-        let response = api.at(&address(node, 7460), "GET", path, None, None).await;
-        response.ok()?.good(path).ok()
+        let response = api
+            .request(&address(node, 7460), "GET", path, None, None)
+            .await;
+        response.ok()?.into_success(path).ok()
     }
 
     pub async fn get(&self, node: &str, path: &str) -> Value {
@@ -190,7 +192,7 @@ impl Cluster {
 
     /// The PIDs of the processes whose first argument is `argument`.
     pub fn pids(&self, argument: &str) -> Vec<u32> {
-        let mut pids = processes_below(&self.path(""));
+        let mut pids = processes_under(&self.path(""));
         pids.retain(|pid| {
             let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             line.split('\0').nth(1) == Some(argument)
@@ -218,7 +220,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        end_all_below(self.directory.path());
+        kill_processes_under(self.directory.path());
         if std::thread::panicking() {
             for node in NODES {
                 let log = fs::read_to_string(self.path(node).join("daemon.log"));

@@ -113,7 +113,7 @@ fn rows() -> Vec<table::Stored> {
         // Some entries are rejected here. They are in the list only for their log encoding.
         apply(&mut state, position, &entry);
     }
-    let rows = image::all(&state).unwrap();
+    let rows = image::all_rows(&state).unwrap();
     for kind in ["head", "node/", "token/", "request/"] {
         let of_kind = |(key, _): &table::Stored| key.starts_with(kind.as_bytes());
         assert!(rows.iter().any(of_kind), "no row {kind}");
@@ -121,7 +121,7 @@ fn rows() -> Vec<table::Stored> {
     rows
 }
 
-fn shown() -> Value {
+fn current_encodings() -> Value {
     let read = |bytes: &[u8]| rmp_serde::from_slice::<Value>(bytes).unwrap();
     let entries = entries().into_iter().map(|(name, entry)| {
         let bytes = encode_submission(&entry).unwrap();
@@ -136,32 +136,32 @@ fn shown() -> Value {
 }
 
 #[test]
-fn entries_and_rows_are_as_they_were() {
-    let now = serde_json::to_string_pretty(&shown()).unwrap() + "\n";
+fn encodings_match_golden_file() {
+    let now = serde_json::to_string_pretty(&current_encodings()).unwrap() + "\n";
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(GOLDEN, &now).unwrap();
     }
-    let was = std::fs::read_to_string(GOLDEN).unwrap_or_default();
+    let golden = std::fs::read_to_string(GOLDEN).unwrap_or_default();
     assert!(
-        now == was,
+        now == golden,
         "the encoding of log entries or rows has changed; run with UPDATE=1 if that is intended:\n{now}"
     );
 }
 
 /// Data that an older build wrote must decode to the same values.
 #[test]
-fn what_was_written_is_read() {
-    let was = std::fs::read_to_string(GOLDEN).unwrap();
-    let was: Map<String, Value> = serde_json::from_str(&was).unwrap();
+fn golden_file_decodes_to_same_values() {
+    let golden = std::fs::read_to_string(GOLDEN).unwrap();
+    let golden: Map<String, Value> = serde_json::from_str(&golden).unwrap();
     for (name, entry) in entries() {
-        let bytes = rmp_serde::to_vec_named(&was[&format!("entry {name}")]).unwrap();
+        let bytes = rmp_serde::to_vec_named(&golden[&format!("entry {name}")]).unwrap();
         let read: Submission = rmp_serde::from_slice(&bytes).unwrap();
         assert_eq!(read, entry, "{name}");
     }
-    let rows = was.iter().filter_map(|(name, row)| {
+    let rows = golden.iter().filter_map(|(name, row)| {
         let key = name.strip_prefix("row ")?.as_bytes().to_vec();
         Some((key, rmp_serde::to_vec_named(row).unwrap()))
     });
     let read = image::restore(rows).unwrap();
-    assert_eq!(image::all(&read).unwrap(), self::rows());
+    assert_eq!(image::all_rows(&read).unwrap(), self::rows());
 }

@@ -88,7 +88,9 @@ async fn backup_of_a_newer_cluster_version_is_rejected() {
         let body =
             json!({ "cluster": "lost", "epoch": 1, "rows": [{ "key": "settings", "value": row }] });
         let member = address("db1", 7460);
-        let response = api.at(&member, "POST", "/records", Some(&body), None).await;
+        let response = api
+            .request(&member, "POST", "/records", Some(&body), None)
+            .await;
         assert_eq!(response.unwrap().body["code"], code, "version {version}");
     }
 }

@@ -10,19 +10,19 @@ use std::task::{Context, Poll};
 use aegis_updates_testbed::support::origin::{Mode, Origin};
 use tokio::runtime::Runtime;
 
-use crate::job::{Act, Job, Laid, release};
+use crate::job::{Baseline, HostFiles, Operation, release};
 use crate::tally::Tally;
 
 /// More polls than one update needs.
 const POLLS_MAX: usize = 2_000;
 
 /// Polls the inner future a limited number of times and then drops it.
-struct Limited<F> {
+struct PollLimit<F> {
     inner: Pin<Box<F>>,
     left: usize,
 }
 
-impl<F: Future> Future for Limited<F> {
+impl<F: Future> Future for PollLimit<F> {
     /// `None` if the poll limit was reached.
     type Output = Option<F::Output>;
 
@@ -42,48 +42,48 @@ impl<F: Future> Future for Limited<F> {
 }
 
 #[test]
-fn an_update_dropped_at_any_await_leaves_old_or_new() {
-    sweep("awaits-update", Act::Update);
+fn update_is_atomic_when_dropped_at_any_await() {
+    sweep("awaits-update", Operation::Update);
 }
 
 #[test]
-fn a_rollback_dropped_at_any_await_leaves_old_or_new() {
-    sweep("awaits-rollback", Act::RollBack);
+fn rollback_is_atomic_when_dropped_at_any_await() {
+    sweep("awaits-rollback", Operation::RollBack);
 }
 
-fn sweep(net: &'static str, act: Act) {
-    let mut tally = Tally::new(net);
+fn sweep(suite: &'static str, act: Operation) {
+    let mut tally = Tally::new(suite);
     // The origin gets its own runtime, which outlives the runtimes that are dropped.
-    let beside = Runtime::new().unwrap();
-    let origin = beside.block_on(Origin::start());
-    let url = origin.offer("release", release("new"), Mode::Honest);
+    let origin_runtime = Runtime::new().unwrap();
+    let origin = origin_runtime.block_on(Origin::start());
+    let url = origin.serve("release", release("new"), Mode::Normal);
     for polls in 1..POLLS_MAX {
-        match play(act, &url, polls) {
+        match run_case(act, &url, polls) {
             Ok(None) => {
                 assert!(polls > 3, "it was dropped only {polls} times");
-                return tally.end();
+                return tally.finish();
             }
-            Ok(Some(left)) => tally.ran("drop", Ok(left.to_owned())),
-            Err(why) => tally.ran("drop", Err(format!("after {polls} polls: {why}"))),
+            Ok(Some(left)) => tally.record("drop", Ok(left.to_owned())),
+            Err(why) => tally.record("drop", Err(format!("after {polls} polls: {why}"))),
         }
     }
     panic!("no end within {POLLS_MAX} polls");
 }
 
 /// Returns which binary was installed after the drop, or `None` if the operation finished first.
-fn play(act: Act, url: &str, polls: usize) -> Result<Option<&'static str>, String> {
+fn run_case(act: Operation, url: &str, polls: usize) -> Result<Option<&'static str>, String> {
     let root = tempfile::tempdir().unwrap();
-    let job = Job::lay(root.path());
-    let laid = Laid::of(&job);
-    if act == Act::RollBack {
+    let job = HostFiles::create(root.path());
+    let baseline = Baseline::of(&job);
+    if act == Operation::RollBack {
         Runtime::new()
             .unwrap()
-            .block_on(job.run(Act::Update, url))?;
+            .block_on(job.run(Operation::Update, url))?;
     }
     let ended = {
         let runtime = Runtime::new().unwrap();
         // Dropping a runtime waits for its blocking tasks, as a daemon's shutdown does.
-        runtime.block_on(Limited {
+        runtime.block_on(PollLimit {
             inner: Box::pin(job.run(act, url)),
             left: polls,
         })
@@ -92,21 +92,21 @@ fn play(act: Act, url: &str, polls: usize) -> Result<Option<&'static str>, Strin
         done?;
         return Ok(None);
     }
-    let left = job.look(&laid)?;
+    let left = job.check_installed(&baseline)?;
     recover(root.path(), act, url)?;
     let wanted = match act {
-        Act::Update => "new",
-        Act::RollBack => "old",
+        Operation::Update => "new",
+        Operation::RollBack => "old",
     };
-    let after = job.look(&laid)?;
+    let after = job.check_installed(&baseline)?;
     if after != wanted {
         return Err(format!("recovery left {after}"));
     }
-    job.is_tidy()?;
+    job.check_no_leftovers()?;
     Ok(Some(left))
 }
 
-fn recover(root: &Path, act: Act, url: &str) -> Result<(), String> {
+fn recover(root: &Path, act: Operation, url: &str) -> Result<(), String> {
     let runtime = Runtime::new().unwrap();
-    runtime.block_on(Job::at(root).run(act, url))
+    runtime.block_on(HostFiles::open(root).run(act, url))
 }

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use tokio::runtime::Runtime;
 
-use crate::job::{Act, Job, Laid, new, old};
+use crate::job::{Baseline, HostFiles, Operation, new_digest, old_digest};
 use crate::tally::Tally;
 
 /// The number of positions to test. They are spread evenly from the first byte to the last.
-const PLACES: usize = 9;
+const POSITIONS: usize = 9;
 
 /// The file to corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,60 +25,70 @@ enum Victim {
 }
 
 #[test]
-fn a_flipped_bit_is_found_before_anything_rests_on_it() {
+fn flipped_bit_is_detected_before_use() {
     let mut tally = Tally::new("bit-flips");
     for victim in [Victim::Staged, Victim::Kept, Victim::Ledger] {
-        for place in 0..PLACES {
+        for position in 0..POSITIONS {
             let name = format!("{victim:?}");
-            match play(victim, place) {
-                Ok(left) => tally.ran(&name, Ok(left.to_owned())),
-                Err(why) => tally.ran(&name, Err(format!("place {place}: {why}"))),
+            match run_case(victim, position) {
+                Ok(left) => tally.record(&name, Ok(left.to_owned())),
+                Err(why) => tally.record(&name, Err(format!("place {position}: {why}"))),
             }
         }
     }
-    tally.end();
+    tally.finish();
 }
 
-fn play(victim: Victim, place: usize) -> Result<&'static str, String> {
+fn run_case(victim: Victim, position: usize) -> Result<&'static str, String> {
     let root = tempfile::tempdir().unwrap();
-    let job = Job::lay(root.path());
-    let laid = Laid::of(&job);
+    let job = HostFiles::create(root.path());
+    let baseline = Baseline::of(&job);
     let url = format!("file://{}/origin/release", root.path().display());
     let runtime = Runtime::new().unwrap();
-    runtime.block_on(job.run(Act::Update, &url))?;
+    runtime.block_on(job.run(Operation::Update, &url))?;
     match victim {
         Victim::Staged => {
-            runtime.block_on(job.run(Act::RollBack, &url))?;
-            flip(&file(root.path(), "artifacts", &new().to_string()), place);
-            runtime.block_on(job.run(Act::Update, &url))?;
-            expect(&job, &laid, "new")
+            runtime.block_on(job.run(Operation::RollBack, &url))?;
+            flip(
+                &file(root.path(), "artifacts", &new_digest().to_string()),
+                position,
+            );
+            runtime.block_on(job.run(Operation::Update, &url))?;
+            expect(&job, &baseline, "new")
         }
         Victim::Kept => {
-            flip(&file(root.path(), "backups", &old().to_string()), place);
-            refused(runtime.block_on(job.run(Act::RollBack, &url)))?;
-            expect(&job, &laid, "new")
+            flip(
+                &file(root.path(), "backups", &old_digest().to_string()),
+                position,
+            );
+            expect_failure(runtime.block_on(job.run(Operation::RollBack, &url)))?;
+            expect(&job, &baseline, "new")
         }
         Victim::Ledger => {
-            flip(&file(root.path(), "ledger", "ledger.json"), place);
-            runtime.block_on(job.run(Act::Update, &url))?;
+            flip(&file(root.path(), "ledger", "ledger.json"), position);
+            runtime.block_on(job.run(Operation::Update, &url))?;
             for name in ["ledger.json", "ledger.json.mirror"] {
-                flip(&file(root.path(), "ledger", name), place);
+                flip(&file(root.path(), "ledger", name), position);
             }
-            refused(runtime.block_on(job.run(Act::RollBack, &url)))?;
-            expect(&job, &laid, "new")
+            expect_failure(runtime.block_on(job.run(Operation::RollBack, &url)))?;
+            expect(&job, &baseline, "new")
         }
     }
 }
 
-fn refused(outcome: Result<(), String>) -> Result<(), String> {
+fn expect_failure(outcome: Result<(), String>) -> Result<(), String> {
     match outcome {
         Err(_) => Ok(()),
         Ok(()) => Err("the damage was not noticed".to_owned()),
     }
 }
 
-fn expect(job: &Job, laid: &Laid, wanted: &'static str) -> Result<&'static str, String> {
-    match job.look(laid)? {
+fn expect(
+    job: &HostFiles,
+    baseline: &Baseline,
+    wanted: &'static str,
+) -> Result<&'static str, String> {
+    match job.check_installed(baseline)? {
         found if found == wanted => Ok(found),
         found => Err(format!("{found} is installed, not {wanted}")),
     }
@@ -88,9 +98,9 @@ fn file(root: &Path, directory: &str, name: &str) -> PathBuf {
     root.join(directory).join(name)
 }
 
-fn flip(path: &Path, place: usize) {
+fn flip(path: &Path, position: usize) {
     let mut bytes = fs::read(path).unwrap();
-    let at = (bytes.len() - 1) * place / (PLACES - 1);
-    bytes[at] ^= 1 << (place % 8);
+    let at = (bytes.len() - 1) * position / (POSITIONS - 1);
+    bytes[at] ^= 1 << (position % 8);
     fs::write(path, bytes).unwrap();
 }

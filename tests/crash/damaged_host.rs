@@ -10,7 +10,7 @@ use std::time::Duration;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 
 use crate::fail_points::armed;
@@ -38,7 +38,7 @@ const VICTIMS: [Victim; 5] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_daemon_on_damaged_files_refuses_by_name_or_heals() {
+async fn daemon_reports_or_repairs_corrupt_files() {
     let flips: u64 = std::env::var("FLIPS").map_or(1, |text| text.parse().unwrap());
     let mut tally = Tally::new("damaged-host");
     let mut cluster = armed::cluster().await;
@@ -48,7 +48,7 @@ async fn a_daemon_on_damaged_files_refuses_by_name_or_heals() {
     let name = names.into_iter().find(|name| *name != lead).unwrap();
     for flip in 0..flips {
         for victim in VICTIMS {
-            let outcome = play(
+            let outcome = run_case(
                 &mut cluster,
                 &observer,
                 &name,
@@ -57,18 +57,18 @@ async fn a_daemon_on_damaged_files_refuses_by_name_or_heals() {
             )
             .await;
             println!("{victim:?} {flip}: {outcome:?}");
-            tally.ran(&format!("{victim:?}"), outcome);
+            tally.record(&format!("{victim:?}"), outcome);
         }
     }
-    tally.end();
+    tally.finish();
 }
 
-async fn play(
+async fn run_case(
     cluster: &mut Cluster,
     observer: &Observer,
     name: &str,
     victim: Victim,
-    place: (u64, u64),
+    position: (u64, u64),
 ) -> Result<String, String> {
     cluster.host_mut(name).unwrap().kill().await.unwrap();
     let updater = host(cluster, name).directory.join("updater");
@@ -82,48 +82,52 @@ async fn play(
     let Some(path) = file(&updater, victim) else {
         return Err("there is no such file".to_owned());
     };
-    damage(&path, victim, place);
+    damage(&path, victim, position);
     let log = host(cluster, name).daemon_log();
-    let said_before = fs::read_to_string(&log).unwrap().len();
-    let before = observer.record().processes.len();
+    let log_offset = fs::read_to_string(&log).unwrap().len();
+    let before = observer.observations().processes.len();
     cluster.start_daemon(name).unwrap();
-    let ended = goes_on_or_ends(cluster, name).await;
-    let words = fs::read_to_string(&log).unwrap().split_off(said_before);
+    let ended = wait_for_response_or_exit(cluster, name).await;
+    let log_text = fs::read_to_string(&log).unwrap().split_off(log_offset);
     let outcome = match ended {
         None => {
-            armed::members_agree(cluster).await;
+            armed::wait_until_members_agree(cluster).await;
             "healed"
         }
-        Some(why) if why.contains("signal") => return Err(format!("{why}: {words}")),
+        Some(why) if why.contains("signal") => return Err(format!("{why}: {log_text}")),
         // The daemon never ran on the corrupt files, so the intact copy is still up to date.
-        Some(_) if words.contains(updater.to_str().unwrap()) => {
+        Some(_) if log_text.contains(updater.to_str().unwrap()) => {
             fs::remove_dir_all(&updater).unwrap();
             fs::rename(&aside, &updater).unwrap();
             cluster.start_daemon(name).unwrap();
-            armed::members_agree(cluster).await;
+            armed::wait_until_members_agree(cluster).await;
             "refused"
         }
-        Some(why) => return Err(format!("{why}, and does not say what is damaged: {words}")),
+        Some(why) => {
+            return Err(format!(
+                "{why}, and does not say what is damaged: {log_text}"
+            ));
+        }
     };
     let _ = fs::remove_dir_all(&aside);
-    if observer.record().processes.len() != before {
+    if observer.observations().processes.len() != before {
         return Err("a database was started or stopped".to_owned());
     }
     Ok(outcome.to_owned())
 }
 
 /// Waits until the daemon responds (`None`) or exits (the reason).
-async fn goes_on_or_ends(cluster: &mut Cluster, name: &str) -> Option<String> {
+async fn wait_for_response_or_exit(cluster: &mut Cluster, name: &str) -> Option<String> {
     let member = host(cluster, name).ports.api.address();
     let api = cluster.api.clone();
-    wait_for(PATIENCE, "the daemon answers or ends", async || {
-        if let Some(why) = cluster.host_mut(name).unwrap().ended() {
+    wait_for(WAIT_TIMEOUT, "the daemon answers or ends", async || {
+        if let Some(why) = cluster.host_mut(name).unwrap().unexpected_exit() {
             return Some(Some(why));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
         let path = "/cluster?consistency=local";
-        let answer = api.at(&member, "GET", path, None, None).await.ok()?;
-        answer.status.is_success().then_some(None)
+        let response = api.request(&member, "GET", path, None, None).await.ok()?;
+        response.status.is_success().then_some(None)
     })
     .await
 }
@@ -150,9 +154,9 @@ fn newest(directory: &Path, extension: &str) -> Option<PathBuf> {
 
 /// Flips a bit at the fraction `position.0 / position.1` of the file. The identity file is JSON
 /// without a checksum, so it is truncated there instead.
-fn damage(path: &Path, victim: Victim, place: (u64, u64)) {
+fn damage(path: &Path, victim: Victim, position: (u64, u64)) {
     let mut bytes = fs::read(path).unwrap();
-    let at = usize::try_from(bytes.len() as u64 * place.0 / place.1).unwrap();
+    let at = usize::try_from(bytes.len() as u64 * position.0 / position.1).unwrap();
     match victim {
         Victim::Identity => bytes.truncate(at),
         Victim::Ledger | Victim::Image | Victim::Wal | Victim::Table => bytes[at] ^= 1,

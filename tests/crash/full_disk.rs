@@ -6,16 +6,16 @@ use std::process::Command;
 
 use tokio::runtime::Runtime;
 
-use crate::job::{Act, Job, Laid, release};
+use crate::job::{Baseline, HostFiles, Operation, release};
 use crate::tally::Tally;
 
 /// One page, which is the allocation unit of tmpfs.
 const STEP: usize = 4096;
 
 /// A tmpfs mount, which is unmounted on drop.
-struct Small(PathBuf);
+struct Tmpfs(PathBuf);
 
-impl Small {
+impl Tmpfs {
     /// Returns `None` and prints `skipped:` if this process may not mount.
     fn mount(at: &Path, bytes: usize) -> Option<Self> {
         let size = format!("size={bytes}");
@@ -30,7 +30,7 @@ impl Small {
         None
     }
 
-    fn grow(&self, bytes: usize) {
+    fn resize(&self, bytes: usize) {
         let size = format!("remount,size={bytes}");
         let grown = Command::new("mount")
             .args(["-o", &size])
@@ -40,7 +40,7 @@ impl Small {
     }
 }
 
-impl Drop for Small {
+impl Drop for Tmpfs {
     fn drop(&mut self) {
         // Unmount lazily, so that a panic leaves nothing mounted.
         let _ = Command::new("umount").arg("-l").arg(&self.0).output();
@@ -48,43 +48,43 @@ impl Drop for Small {
 }
 
 #[test]
-fn an_update_on_a_full_disk_leaves_old_or_new_and_goes_on_with_room() {
+fn update_on_full_disk_is_atomic_and_resumes() {
     let mut tally = Tally::new("full-disk");
     let file = release("new").len().div_ceil(STEP) * STEP;
     // An update needs space for five binaries (installed, origin, staged, backup, prepared) and a
     // ledger.
     for bytes in (2 * file..7 * file).step_by(STEP) {
-        match play(bytes) {
+        match run_case(bytes) {
             Ok(None) => return,
-            Ok(Some(left)) => tally.ran("enospc", Ok(left)),
-            Err(why) => tally.ran("enospc", Err(format!("with {bytes} bytes: {why}"))),
+            Ok(Some(left)) => tally.record("enospc", Ok(left)),
+            Err(why) => tally.record("enospc", Err(format!("with {bytes} bytes: {why}"))),
         }
     }
-    tally.end();
+    tally.finish();
 }
 
-fn play(bytes: usize) -> Result<Option<String>, String> {
+fn run_case(bytes: usize) -> Result<Option<String>, String> {
     let root = tempfile::tempdir().unwrap();
     // Start with a large disk so that the setup succeeds, and shrink it afterwards.
-    let Some(disk) = Small::mount(root.path(), 64 << 20) else {
+    let Some(disk) = Tmpfs::mount(root.path(), 64 << 20) else {
         return Ok(None);
     };
-    let job = Job::lay(root.path());
-    let laid = Laid::of(&job);
-    disk.grow(bytes.max(used(root.path())));
+    let job = HostFiles::create(root.path());
+    let baseline = Baseline::of(&job);
+    disk.resize(bytes.max(used(root.path())));
     let url = format!("file://{}/origin/release", root.path().display());
     let runtime = Runtime::new().unwrap();
-    let first = runtime.block_on(job.run(Act::Update, &url));
-    let left = job.look(&laid)?;
+    let first = runtime.block_on(job.run(Operation::Update, &url));
+    let left = job.check_installed(&baseline)?;
     let ended = match first {
         Ok(()) if left == "new" => "fitted",
         Ok(()) => return Err(format!("it says that it is done, and {left} is installed")),
         Err(_) => "refused",
     };
-    disk.grow(64 << 20);
-    runtime.block_on(job.run(Act::Update, &url))?;
-    match job.look(&laid)? {
-        "new" => job.is_tidy()?,
+    disk.resize(64 << 20);
+    runtime.block_on(job.run(Operation::Update, &url))?;
+    match job.check_installed(&baseline)? {
+        "new" => job.check_no_leftovers()?,
         other => return Err(format!("with room, {other} is installed")),
     }
     Ok(Some(format!("{left}-{ended}")))
@@ -92,6 +92,6 @@ fn play(bytes: usize) -> Result<Option<String>, String> {
 
 /// Returns the bytes in use. A mounted file system cannot be shrunk below this size.
 fn used(at: &Path) -> usize {
-    let room = rustix::fs::statvfs(at).unwrap();
-    usize::try_from((room.f_blocks - room.f_bfree) * room.f_frsize).unwrap()
+    let stats = rustix::fs::statvfs(at).unwrap();
+    usize::try_from((stats.f_blocks - stats.f_bfree) * stats.f_frsize).unwrap()
 }

@@ -12,51 +12,51 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_host::binary::probe::Probe;
 use aegis_updates_host::binary::{
-    Client, Limits, Reach, Running, apply_binary, backup_current_binary, download_binary,
-    installed_durably, kept_durably, prepare, prepared, stage_binary, verify_sha256,
+    Client, FetchConfig, Limits, Running, apply_binary, backup_current_binary, download_binary,
+    has_durable_backup, is_durably_installed, prepare, prepared, stage_binary, verify_sha256,
 };
 use aegis_updates_host::ledger_file::LedgerFile;
 use aegis_updates_host::lock::ExecutorLock;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 /// The probe process of a killed run may hold the lock briefly.
-const LOCK_PATIENCE: Duration = Duration::from_secs(20);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 const ATTRIBUTE: &str = "user.origin";
 const MODE: u32 = 0o750;
 
 /// What is done to the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Act {
+pub enum Operation {
     Update,
     RollBack,
 }
 
 /// The directories of one host, under a common root.
 #[derive(Debug, Clone)]
-pub struct Job {
+pub struct HostFiles {
     root: PathBuf,
 }
 
 /// The properties of the installed file that must not change by accident.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Look {
+struct FileState {
     digest: Digest,
     mode: u32,
     owner: (u32, u32),
     attribute: Option<Vec<u8>>,
 }
 
-impl Job {
+impl HostFiles {
     /// Opens a host whose directories already exist.
-    pub fn at(root: &Path) -> Self {
+    pub fn open(root: &Path) -> Self {
         Self {
             root: root.to_owned(),
         }
     }
 
     /// Creates a host with the old release installed and the new one in its `origin` directory.
-    pub fn lay(root: &Path) -> Self {
-        let job = Self::at(root);
+    pub fn create(root: &Path) -> Self {
+        let files = Self::open(root);
         for name in [
             "artifacts",
             "backups",
@@ -65,15 +65,15 @@ impl Job {
             "host",
             "origin",
         ] {
-            fs::create_dir_all(job.dir(name)).unwrap();
+            fs::create_dir_all(files.dir(name)).unwrap();
         }
-        fs::write(job.install_path(), release("old")).unwrap();
-        fs::set_permissions(job.install_path(), Permissions::from_mode(MODE)).unwrap();
+        fs::write(files.install_path(), release("old")).unwrap();
+        fs::set_permissions(files.install_path(), Permissions::from_mode(MODE)).unwrap();
         // Not every file system supports extended attributes. The attribute is then compared as
         // absent.
-        let _ = setxattr(job.install_path(), ATTRIBUTE, b"ops", XattrFlags::empty());
-        fs::write(job.dir("origin").join("release"), release("new")).unwrap();
-        job
+        let _ = setxattr(files.install_path(), ATTRIBUTE, b"ops", XattrFlags::empty());
+        fs::write(files.dir("origin").join("release"), release("new")).unwrap();
+        files
     }
 
     pub fn install_path(&self) -> PathBuf {
@@ -86,26 +86,26 @@ impl Job {
 
     /// Returns `"old"` or `"new"` if the installed file is exactly that release with its original
     /// metadata, and an I9 violation otherwise.
-    pub fn look(&self, laid: &Laid) -> Result<&'static str, String> {
-        let found = look_at(&self.install_path());
-        let expected = |digest| Look {
+    pub fn check_installed(&self, baseline: &Baseline) -> Result<&'static str, String> {
+        let found = file_state(&self.install_path());
+        let expected = |digest| FileState {
             digest,
-            ..laid.0.clone()
+            ..baseline.0.clone()
         };
-        if found == expected(old()) {
+        if found == expected(old_digest()) {
             Ok("old")
-        } else if found == expected(new()) {
+        } else if found == expected(new_digest()) {
             Ok("new")
         } else {
             Err(format!(
                 "I9: neither old nor new: {found:?}, laid {:?}",
-                laid.0
+                baseline.0
             ))
         }
     }
 
     /// Checks that no temporary file remains beside the install path.
-    pub fn is_tidy(&self) -> Result<(), String> {
+    pub fn check_no_leftovers(&self) -> Result<(), String> {
         let beside: Vec<_> = fs::read_dir(self.dir("host"))
             .unwrap()
             .map(|entry| entry.unwrap().file_name())
@@ -116,87 +116,97 @@ impl Job {
         }
     }
 
-    pub async fn run(&self, act: Act, url: &str) -> Result<(), String> {
+    pub async fn run(&self, operation: Operation, url: &str) -> Result<(), String> {
         let path = self.dir("ledger").join("executor.lock");
-        let lock = ExecutorLock::take_or_end(&path, LOCK_PATIENCE)
+        let lock = ExecutorLock::acquire_or_kill(&path, LOCK_TIMEOUT)
             .await
-            .map_err(said)?;
-        self.note()?;
-        match act {
-            Act::Update => self.update(&lock, url).await?,
-            Act::RollBack => self.roll_back().await?,
+            .map_err(format_error)?;
+        self.write_ledger()?;
+        match operation {
+            Operation::Update => self.update(&lock, url).await?,
+            Operation::RollBack => self.roll_back().await?,
         }
-        self.note()
+        self.write_ledger()
     }
 
     /// Writes the ledger, as the daemon does before and after its actions.
-    fn note(&self) -> Result<(), String> {
+    fn write_ledger(&self) -> Result<(), String> {
         let file = LedgerFile::new(&self.dir("ledger"), &self.dir("supervisor"));
-        let mut ledger = file.load(&"n1".parse().unwrap()).map_err(said)?;
+        let mut ledger = file.load(&"n1".parse().unwrap()).map_err(format_error)?;
         // Save twice: a daemon's first write replaces the files, and later ones overwrite them in
         // place.
-        file.save(&ledger).map_err(said)?;
+        file.save(&ledger).map_err(format_error)?;
         ledger.sequence += 1;
-        file.save(&ledger).map_err(said)
+        file.save(&ledger).map_err(format_error)
     }
 
     async fn update(&self, lock: &ExecutorLock, url: &str) -> Result<(), String> {
         let origins = Origins::parse(["file://", "http://"]).unwrap();
-        let client =
-            Client::new(origins, &Reach::default(), Duration::from_secs(10)).map_err(said)?;
+        let client = Client::new(origins, &FetchConfig::default(), Duration::from_secs(10))
+            .map_err(format_error)?;
         let artifacts = self.dir("artifacts");
         let limits = Limits::default();
-        let fetched = download_binary(&client, url, &artifacts, &new(), &limits)
+        let fetched = download_binary(&client, url, &artifacts, &new_digest(), &limits)
             .await
-            .map_err(said)?;
-        let staged = stage_binary(&fetched.path, &new()).await.map_err(said)?;
+            .map_err(format_error)?;
+        let staged = stage_binary(&fetched.path, &new_digest())
+            .await
+            .map_err(format_error)?;
         let probe = Probe::new(Vec::new());
-        probe.run(&staged.path, Some(lock)).await.map_err(said)?;
-        if !kept_durably(&self.dir("backups"), &old(), &Arc::default())
+        probe
+            .run(&staged.path, Some(lock))
             .await
-            .map_err(said)?
+            .map_err(format_error)?;
+        if !has_durable_backup(&self.dir("backups"), &old_digest(), &Arc::default())
+            .await
+            .map_err(format_error)?
         {
             let running = Running::Path(self.install_path());
             backup_current_binary(running, &self.dir("backups"))
                 .await
-                .map_err(said)?;
+                .map_err(format_error)?;
         }
-        self.swap(&staged.path, &new()).await
+        self.swap(&staged.path, &new_digest()).await
     }
 
     async fn roll_back(&self) -> Result<(), String> {
-        let kept = self.dir("backups").join(old().to_string());
-        verify_sha256(&kept, &old()).await.map_err(said)?;
-        self.swap(&kept, &old()).await
+        let backup = self.dir("backups").join(old_digest().to_string());
+        verify_sha256(&backup, &old_digest())
+            .await
+            .map_err(format_error)?;
+        self.swap(&backup, &old_digest()).await
     }
 
     async fn swap(&self, source: &Path, digest: &Digest) -> Result<(), String> {
         let path = self.install_path();
-        if installed_durably(&path, digest).await.map_err(said)? {
+        if is_durably_installed(&path, digest)
+            .await
+            .map_err(format_error)?
+        {
             return Ok(());
         }
-        let ready = match prepared(&path, digest).await.map_err(said)? {
+        let ready = match prepared(&path, digest).await.map_err(format_error)? {
             Some(ready) => ready,
-            None => prepare(source, &path, digest).await.map_err(said)?,
+            None => prepare(source, &path, digest).await.map_err(format_error)?,
         };
-        apply_binary(&ready).await.map(drop).map_err(said)
+        apply_binary(&ready).await.map(drop).map_err(format_error)
     }
 }
 
 /// The state of the installed file when the host was created.
-pub struct Laid(Look);
+pub struct Baseline(FileState);
 
-impl Laid {
-    pub fn of(job: &Job) -> Self {
-        Self(look_at(&job.install_path()))
+impl Baseline {
+    pub fn of(files: &HostFiles) -> Self {
+        Self(file_state(&files.install_path()))
     }
 }
 
-fn look_at(path: &Path) -> Look {
+fn file_state(path: &Path) -> FileState {
     let metadata = fs::symlink_metadata(path).unwrap();
     let mut value = [0; 16];
     let attribute = getxattr(path, ATTRIBUTE, &mut value).ok();
-    Look {
+    FileState {
         digest: Digest::of(&fs::read(path).unwrap()),
         mode: metadata.mode(),
         owner: (metadata.uid(), metadata.gid()),
@@ -211,15 +221,15 @@ pub fn release(name: &str) -> Vec<u8> {
     bytes
 }
 
-pub fn old() -> Digest {
+pub fn old_digest() -> Digest {
     Digest::of(&release("old"))
 }
 
-pub fn new() -> Digest {
+pub fn new_digest() -> Digest {
     Digest::of(&release("new"))
 }
 
-fn said(error: impl std::error::Error) -> String {
+fn format_error(error: impl std::error::Error) -> String {
     match error.source() {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),

@@ -11,23 +11,23 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::cluster::end::end_all_below;
+use aegis_updates_testbed::cluster::end::kill_processes_under;
 use aegis_updates_testbed::cluster::host::Host;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::json;
 use tokio::time::{Duration, timeout};
 
 use crate::fail_points::armed;
 use crate::one_node::{host, leader};
-use crate::power::disks::{can_be_cut, run, text};
+use crate::power::disks::{can_cut_power, path_str, run};
 use crate::tally::Tally;
 
-const ROOM: u64 = 256 << 20;
+const DISK_BYTES: u64 = 256 << 20;
 /// The free bytes when the writes start. A store uses less than the largest of these.
-const LEFT: [u64; 4] = [0, 8 << 10, 64 << 10, 256 << 10];
+const FREE_BYTES: [u64; 4] = [0, 8 << 10, 64 << 10, 256 << 10];
 const WRITES_MAX: usize = 1_500;
-const WRITE_PATIENCE: Duration = Duration::from_secs(20);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -39,70 +39,72 @@ enum Kind {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "members on disks without room: minutes, and loop devices; run on demand with RUNS=n"]
-async fn a_member_without_room_ends_and_nothing_acknowledged_is_lost() {
-    if !can_be_cut() {
+async fn full_disk_stops_member_without_losing_writes() {
+    if !can_cut_power() {
         return;
     }
     let runs: usize = std::env::var("RUNS").map_or(4, |text| text.parse().unwrap());
     let mut tally = Tally::new("member-disk");
     for run in 0..runs {
         for kind in [Kind::Full, Kind::Lies] {
-            let leads = run % 2 == 0;
-            let outcome = play(kind, leads, LEFT[run % LEFT.len()]).await;
-            println!("{kind:?} {run}, leader {leads}: {outcome:?}");
-            let place = if leads { "leader" } else { "follower" };
-            tally.ran(&format!("{kind:?}-{place}"), outcome);
+            let is_leader = run % 2 == 0;
+            let outcome = run_case(kind, is_leader, FREE_BYTES[run % FREE_BYTES.len()]).await;
+            println!("{kind:?} {run}, leader {is_leader}: {outcome:?}");
+            let place = if is_leader { "leader" } else { "follower" };
+            tally.record(&format!("{kind:?}-{place}"), outcome);
         }
     }
-    tally.end();
+    tally.finish();
 }
 
-async fn play(kind: Kind, leads: bool, left: u64) -> Result<String, String> {
+async fn run_case(kind: Kind, is_leader: bool, left: u64) -> Result<String, String> {
     let mut cluster = armed::cluster().await;
-    let played = struck(&mut cluster, kind, leads, left).await;
-    if played.is_err() {
+    let result = fill_disk_and_recover(&mut cluster, kind, is_leader, left).await;
+    if result.is_err() {
         println!("kept: {}", cluster.keep().display());
     }
-    played
+    result
 }
 
-async fn struck(
+async fn fill_disk_and_recover(
     cluster: &mut Cluster,
     kind: Kind,
-    leads: bool,
+    is_leader: bool,
     left: u64,
 ) -> Result<String, String> {
     let lead = leader(cluster).await;
     let names = cluster.names();
-    let wanted = |name: &String| (*name == lead) == leads;
+    let wanted = |name: &String| (*name == lead) == is_leader;
     let name = names.into_iter().find(wanted).unwrap();
     cluster.host_mut(&name).unwrap().kill().await.unwrap();
-    let disk = Disk::under(&host(cluster, &name).directory, kind);
+    let disk = Disk::mount_under(&host(cluster, &name).directory, kind);
     cluster.start_daemon(&name).unwrap();
-    armed::members_agree(cluster).await;
-    if leads {
-        lead_again(cluster, &name).await;
+    armed::wait_until_members_agree(cluster).await;
+    if is_leader {
+        make_leader(cluster, &name).await;
     }
     disk.fill(left);
-    let acknowledged = write_until_ended(cluster, &name).await?;
+    let acknowledged = write_until_exit(cluster, &name).await?;
     // The other members must keep accepting writes, even if the leader exited.
     let after = write(cluster, "after").await;
     after.map_err(|why| format!("the others do not go on: {why}"))?;
-    disk.make_room().await;
+    disk.free_space().await;
     cluster.start_daemon(&name).unwrap();
-    let outcome = match answers_or_ends(cluster, &name).await {
+    let outcome = match wait_for_response_or_exit(cluster, &name).await {
         None => {
             let host = host(cluster, &name);
             tokio::select! {
-                () = armed::members_agree(cluster) => "came-back",
-                () = wait_until(PATIENCE, "the member reports that it no longer participates", async || takes_no_part(host)) => "takes-no-part",
+                () = armed::wait_until_members_agree(cluster) => "came-back",
+                () = wait_until(WAIT_TIMEOUT, "the member reports that it no longer participates", async || reports_outdated(host)) => "takes-no-part",
             }
         }
         Some(why) => {
-            let words = fs::read_to_string(host(cluster, &name).daemon_log()).unwrap();
+            let log_text = fs::read_to_string(host(cluster, &name).daemon_log()).unwrap();
             let data = host(cluster, &name).directory.join("updater");
-            if !words.contains(data.to_str().unwrap()) {
-                return Err(format!("{why}, and does not say what is damaged: {words}"));
+            if !log_text.contains(data.to_str().unwrap()) {
+                return Err(format!(
+                    "{why}, and does not say what is damaged: {log_text}"
+                ));
             }
             "refused"
         }
@@ -113,27 +115,27 @@ async fn struck(
             return Err(format!("{key} was {id}, and is {again:?} now"));
         }
     }
-    end_all_below(cluster.directory());
+    kill_processes_under(cluster.directory());
     drop(disk);
     Ok(format!("{outcome}-{kind:?}"))
 }
 
 /// Returns whether the member has logged that its disk lost data which it had acknowledged.
-fn takes_no_part(host: &Host) -> bool {
+fn reports_outdated(host: &Host) -> bool {
     let log = fs::read_to_string(host.daemon_log()).unwrap();
     log.contains("was restored from an older copy and no longer takes part")
 }
 
 /// Requests a leadership transfer to the member until it is the leader.
-async fn lead_again(cluster: &Cluster, name: &str) {
+async fn make_leader(cluster: &Cluster, name: &str) {
     let mut tries = 0;
-    wait_for(PATIENCE, "it leads again", async || {
+    wait_for(WAIT_TIMEOUT, "it leads again", async || {
         tries += 1;
         let body = json!({ "to": name });
         let key = format!("transfer-{name}-{tries}");
         let path = "/cluster/leader";
         // The request is rejected if the member is already the leader.
-        let _ = cluster.api.post(path, &body, &key, PATIENCE).await;
+        let _ = cluster.api.post(path, &body, &key, WAIT_TIMEOUT).await;
         (cluster.leader().await.ok()? == name).then_some(())
     })
     .await;
@@ -143,19 +145,19 @@ async fn lead_again(cluster: &Cluster, name: &str) {
 /// acknowledged.
 async fn write(cluster: &Cluster, key: &str) -> Result<String, String> {
     let (path, body) = ("/cluster/join-tokens", json!({}));
-    let answer = cluster.api.post(path, &body, key, WRITE_PATIENCE).await;
-    let answer = answer.map_err(|error| error.to_string())?;
-    Ok(answer["id"].to_string())
+    let response = cluster.api.post(path, &body, key, WRITE_TIMEOUT).await;
+    let response = response.map_err(|error| error.to_string())?;
+    Ok(response["id"].to_string())
 }
 
 /// Writes until the member exits. Returns the key and ID of each acknowledged write.
-async fn write_until_ended(
+async fn write_until_exit(
     cluster: &mut Cluster,
     name: &str,
 ) -> Result<Vec<(String, String)>, String> {
     let mut acknowledged = Vec::new();
     for number in 0..WRITES_MAX {
-        if cluster.host_mut(name).unwrap().ended().is_some() {
+        if cluster.host_mut(name).unwrap().unexpected_exit().is_some() {
             // The process has exited, so this only clears the testbed's handle.
             let _ = cluster.host_mut(name).unwrap().kill().await;
             return Ok(acknowledged);
@@ -172,17 +174,17 @@ async fn write_until_ended(
 }
 
 /// Waits until the daemon responds (`None`) or exits (the reason).
-async fn answers_or_ends(cluster: &mut Cluster, name: &str) -> Option<String> {
+async fn wait_for_response_or_exit(cluster: &mut Cluster, name: &str) -> Option<String> {
     let member = host(cluster, name).ports.api.address();
     let api = cluster.api.clone();
-    wait_for(PATIENCE, "the daemon answers or ends", async || {
-        if let Some(why) = cluster.host_mut(name).unwrap().ended() {
+    wait_for(WAIT_TIMEOUT, "the daemon answers or ends", async || {
+        if let Some(why) = cluster.host_mut(name).unwrap().unexpected_exit() {
             return Some(Some(why));
         }
         let path = "/cluster?consistency=local";
-        let asked = api.at(&member, "GET", path, None, None);
-        let answer = timeout(WRITE_PATIENCE, asked).await.ok()?.ok()?;
-        answer.status.is_success().then_some(None)
+        let request = api.request(&member, "GET", path, None, None);
+        let response = timeout(WRITE_TIMEOUT, request).await.ok()?.ok()?;
+        response.status.is_success().then_some(None)
     })
     .await
 }
@@ -196,7 +198,7 @@ struct Disk {
 }
 
 impl Disk {
-    fn under(directory: &Path, kind: Kind) -> Self {
+    fn mount_under(directory: &Path, kind: Kind) -> Self {
         let updater = directory.join("updater");
         let aside = directory.join("updater.before");
         let room = match kind {
@@ -206,8 +208,11 @@ impl Disk {
         fs::rename(&updater, &aside).unwrap();
         fs::create_dir(&updater).unwrap();
         fs::create_dir_all(&room).unwrap();
-        let size = format!("size={ROOM}");
-        run("mount", &["-t", "tmpfs", "-o", &size, "tmpfs", text(&room)]);
+        let size = format!("size={DISK_BYTES}");
+        run(
+            "mount",
+            &["-t", "tmpfs", "-o", &size, "tmpfs", path_str(&room)],
+        );
         let disk = Self {
             kind,
             room,
@@ -217,13 +222,13 @@ impl Disk {
             // The image is larger than the tmpfs, so the device fills up before the file system
             // does.
             let image = fs::File::create(disk.image()).unwrap();
-            image.set_len(2 * ROOM).unwrap();
-            run("mkfs.ext4", &["-q", "-F", text(&disk.image())]);
+            image.set_len(2 * DISK_BYTES).unwrap();
+            run("mkfs.ext4", &["-q", "-F", path_str(&disk.image())]);
             disk.mount();
         }
         let from = aside.join(".");
-        run("cp", &["-a", text(&from), text(&disk.updater)]);
-        run("sync", &["-f", text(&disk.updater)]);
+        run("cp", &["-a", path_str(&from), path_str(&disk.updater)]);
+        run("sync", &["-f", path_str(&disk.updater)]);
         disk
     }
 
@@ -233,7 +238,10 @@ impl Disk {
 
     fn mount(&self) {
         let image = self.image();
-        run("mount", &["-o", "loop", text(&image), text(&self.updater)]);
+        run(
+            "mount",
+            &["-o", "loop", path_str(&image), path_str(&self.updater)],
+        );
     }
 
     /// Allocates all free space except `left` bytes.
@@ -253,10 +261,10 @@ impl Disk {
     }
 
     /// Frees the space. On a failed device, data that was only in the page cache is lost.
-    async fn make_room(&self) {
+    async fn free_space(&self) {
         if self.kind == Kind::Lies {
-            end_all_below(self.updater.parent().unwrap());
-            wait_until(PATIENCE, "the disk is unmounted", async || {
+            kill_processes_under(self.updater.parent().unwrap());
+            wait_until(WAIT_TIMEOUT, "the disk is unmounted", async || {
                 let output = Command::new("umount").arg(&self.updater).output();
                 output.unwrap().status.success()
             })
@@ -266,7 +274,7 @@ impl Disk {
         if self.kind == Kind::Lies {
             // Ignore the exit status, which is nonzero after a repair.
             let _ = Command::new("e2fsck")
-                .args(["-f", "-y", text(&self.image())])
+                .args(["-f", "-y", path_str(&self.image())])
                 .output();
             self.mount();
         }

@@ -6,7 +6,7 @@ use aegis_updates_testbed::acts;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::releases::Release;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
 
@@ -15,20 +15,20 @@ pub fn host<'a>(cluster: &'a Cluster, name: &str) -> &'a Host {
 }
 
 pub async fn leader(cluster: &Cluster) -> String {
-    wait_for(PATIENCE, "a leader is elected", async || {
+    wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
         cluster.leader().await.ok()
     })
     .await
 }
 
 /// Creates a plan for `node` only, and executes it as soon as the safety checks pass.
-pub async fn start(cluster: &Cluster, release: &Release, url: &str, node: &str) -> PlanId {
-    let mut body = acts::body(cluster, release, url, OnNodeFailure::RollbackNode);
+pub async fn start_plan(cluster: &Cluster, release: &Release, url: &str, node: &str) -> PlanId {
+    let mut body = acts::plan_body(cluster, release, url, OnNodeFailure::RollbackNode);
     body["nodes"] = json!([node]);
     // Retry, because the cluster may have no quorum while members are being killed.
-    wait_for(PATIENCE, "the plan is begun", async || {
+    wait_for(WAIT_TIMEOUT, "the plan is begun", async || {
         let key = format!("create-{}", release.version);
-        cluster.api.begin_plan(&body, &key).await.ok()
+        cluster.api.start_plan(&body, &key).await.ok()
     })
     .await
 }

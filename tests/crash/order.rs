@@ -11,19 +11,19 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::PATIENCE;
-use aegis_updates_testbed::support::strace::{Strace, is_here};
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::strace::{Strace, is_available};
 
 use crate::one_node::{self, host};
 use crate::tally::Tally;
 
 const CALLS: &str = "trace=write,pwrite64,writev,sendto,sendmsg,copy_file_range,sendfile,ioctl,fsync,fdatasync,rename,renameat,renameat2";
 /// The timeout for the roll. It is long because a traced daemon is slow.
-const BOUND: Duration = Duration::from_secs(180);
+const ROLL_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_swap_is_durable_before_the_database_is_stopped() {
-    if !is_here() {
+async fn swap_is_durable_before_database_stops() {
+    if !is_available() {
         return;
     }
     let mut cluster = stage::cluster().await;
@@ -39,43 +39,43 @@ async fn a_swap_is_durable_before_the_database_is_stopped() {
         return;
     };
     roll(&mut cluster, &node).await;
-    let trace = strace.end().await;
-    stage::all_healthy(&cluster, &observer).await;
+    let trace = strace.detach().await;
+    stage::wait_all_healthy(&cluster, &observer).await;
     let install_path = host(&cluster, &node).install_path();
     let directory = install_path.parent().unwrap().to_str().unwrap();
-    let found = Order::read(&trace, directory);
+    let found = SwapOrder::parse(&trace, directory);
     let mut tally = Tally::new("swap-order");
-    tally.ran("traced-roll", found.is_in_order());
-    tally.end();
+    tally.record("traced-roll", found.check());
+    tally.finish();
 }
 
 async fn roll(cluster: &mut Cluster, node: &str) {
-    let published = cluster.publish(&Recipe::sound("1.1.0"), "1.1.0").await;
+    let published = cluster.publish(&Recipe::healthy("1.1.0"), "1.1.0").await;
     let (release, url) = published.unwrap();
     let mut journal = Journal::new(cluster.api.clone());
-    journal.read_on().await.unwrap();
+    journal.fetch_new().await.unwrap();
     let begin = journal.records.len();
-    let plan = one_node::start(cluster, &release, &url, node).await;
+    let plan = one_node::start_plan(cluster, &release, &url, node).await;
     let ends = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: of, to, .. } if *of == plan && to == "Completed");
-    let patience = BOUND.max(PATIENCE);
-    stage::until(&mut journal, begin, patience, ends)
+    let timeout = ROLL_TIMEOUT.max(WAIT_TIMEOUT);
+    stage::wait_for_fact(&mut journal, begin, timeout, ends)
         .await
         .unwrap_or_else(|last| panic!("no end; last: {last}"));
 }
 
 /// The line of the trace, counted from 1, at which each step of the swap happened.
 #[derive(Debug, Default)]
-struct Order {
+struct SwapOrder {
     written: Option<usize>,
     synced: Option<usize>,
-    begun: Option<usize>,
+    permit_logged: Option<usize>,
     renamed: Option<usize>,
-    directory: Option<usize>,
+    directory_synced: Option<usize>,
     stopped: Option<usize>,
 }
 
-impl Order {
-    fn read(trace: &str, directory: &str) -> Self {
+impl SwapOrder {
+    fn parse(trace: &str, directory: &str) -> Self {
         let mut order = Self::default();
         let part = format!("<{directory}/.database.aegis-updates-part>");
         let install = format!("\"{directory}/database\"");
@@ -103,9 +103,9 @@ impl Order {
                 && call.text.contains("Restart")
                 && call.begin < renamed.begin
             {
-                order.begun = order.begun.or(Some(call.end));
+                order.permit_logged = order.permit_logged.or(Some(call.end));
             } else if sync && call.text.contains(&synced_directory) && call.begin > renamed.begin {
-                order.directory = order.directory.or(Some(call.end));
+                order.directory_synced = order.directory_synced.or(Some(call.end));
             } else if call.text.contains(r#"\"verb\":\"stop\""#) {
                 order.stopped = order.stopped.or(Some(call.begin));
             }
@@ -114,13 +114,13 @@ impl Order {
     }
 
     /// Returns the outcome for the tally, or an error that names the missing or early step.
-    fn is_in_order(&self) -> Result<String, String> {
+    fn check(&self) -> Result<String, String> {
         let in_order = [
             ("the file is written", self.written),
             ("the file is synced", self.synced),
-            ("the restart permit is in the log", self.begun),
+            ("the restart permit is in the log", self.permit_logged),
             ("the rename", self.renamed),
-            ("the directory is synced", self.directory),
+            ("the directory is synced", self.directory_synced),
             ("the stop", self.stopped),
         ];
         let mut before = ("the beginning", 0);
@@ -145,7 +145,7 @@ struct Call {
 /// Parses a trace, rejoining the calls that `strace` splits across lines when threads overlap.
 fn calls(trace: &str) -> Vec<Call> {
     let mut done = Vec::new();
-    let mut torn: Vec<(String, Call)> = Vec::new();
+    let mut unfinished: Vec<(String, Call)> = Vec::new();
     for (number, line) in trace.lines().enumerate() {
         let Some((pid, text)) = line.split_once(' ') else {
             continue;
@@ -157,10 +157,10 @@ fn calls(trace: &str) -> Vec<Call> {
                 begin: number,
                 end: number,
             };
-            torn.push((pid.to_owned(), call));
+            unfinished.push((pid.to_owned(), call));
         } else if text.contains(" resumed>") {
-            if let Some(at) = torn.iter().position(|(of, _)| of == pid) {
-                let (_, mut call) = torn.swap_remove(at);
+            if let Some(at) = unfinished.iter().position(|(of, _)| of == pid) {
+                let (_, mut call) = unfinished.swap_remove(at);
                 call.text.push_str(text);
                 call.end = number;
                 done.push(call);
@@ -177,7 +177,7 @@ fn calls(trace: &str) -> Vec<Call> {
 }
 
 #[test]
-fn a_trace_in_the_wrong_order_is_seen() {
+fn trace_parser_exposes_wrong_order() {
     let good = [
         r#"7 write(5</d/.database.aegis-updates-part>, "x", 1) = 1"#,
         "7 fsync(5</d/.database.aegis-updates-part> <unfinished ...>",
@@ -188,24 +188,24 @@ fn a_trace_in_the_wrong_order_is_seen() {
         "7 fsync(6</d>) = 0",
         r#"7 write(9<UNIX-STREAM:[1->2]>, "{\"verb\":\"stop\",\"timeout_ms\":1}\n", 30) = 30"#,
     ];
-    let read = |lines: &[&str]| Order::read(&lines.join("\n"), "/d");
+    let read = |lines: &[&str]| SwapOrder::parse(&lines.join("\n"), "/d");
     let order = read(&good);
     assert_eq!(
-        (order.written, order.synced, order.begun),
+        (order.written, order.synced, order.permit_logged),
         (Some(1), Some(4), Some(5))
     );
     assert_eq!(
-        (order.renamed, order.directory, order.stopped),
+        (order.renamed, order.directory_synced, order.stopped),
         (Some(6), Some(7), Some(8))
     );
     let mut late = good;
     late.swap(6, 7);
     let order = read(&late);
-    assert!(order.stopped < order.directory);
+    assert!(order.stopped < order.directory_synced);
     let without: Vec<_> = good
         .iter()
         .filter(|line| !line.contains("fsync(6"))
         .copied()
         .collect();
-    assert_eq!(read(&without).directory, None);
+    assert_eq!(read(&without).directory_synced, None);
 }

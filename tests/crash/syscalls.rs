@@ -6,12 +6,12 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_testbed::support::strace::{Strace, is_here};
+use aegis_updates_testbed::support::strace::{Strace, is_available};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::job::{Act, Job, Laid};
+use crate::job::{Baseline, HostFiles, Operation};
 use crate::tally::Tally;
 
 /// The environment variable that passes the operation and the host's directory to the child
@@ -37,7 +37,7 @@ const CALLS: [&str; 12] = [
 /// More calls of one kind than an update makes.
 const NTH_MAX: usize = 400;
 /// An operation normally takes a fraction of a second.
-const HANGS_AFTER: Duration = Duration::from_secs(30);
+const CHILD_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
@@ -54,20 +54,20 @@ fn stride() -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_update_cut_at_any_system_call_leaves_old_or_new() {
-    sweep("syscalls-update", Act::Update).await;
+async fn update_is_atomic_at_every_system_call() {
+    sweep("syscalls-update", Operation::Update).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollback_cut_at_any_system_call_leaves_old_or_new() {
-    sweep("syscalls-rollback", Act::RollBack).await;
+async fn rollback_is_atomic_at_every_system_call() {
+    sweep("syscalls-rollback", Operation::RollBack).await;
 }
 
-async fn sweep(net: &'static str, act: Act) {
-    if !is_here() {
+async fn sweep(suite: &'static str, act: Operation) {
+    if !is_available() {
         return;
     }
-    let mut tally = Tally::new(net);
+    let mut tally = Tally::new(suite);
     for (number, calls) in CALLS.into_iter().enumerate() {
         for fault in [Fault::Kill, Fault::Eio] {
             // Each kind starts at a different offset, so that a normal run covers both first and
@@ -75,37 +75,39 @@ async fn sweep(net: &'static str, act: Act) {
             let mut nth = 1 + number % stride();
             while nth <= NTH_MAX {
                 let name = format!("{fault:?}:{}", calls.split(',').next().unwrap());
-                match play(act, calls, fault, nth).await {
+                match run_case(act, calls, fault, nth).await {
                     Ok(None) => break,
-                    Ok(Some(left)) => tally.ran(&name, Ok(left.to_owned())),
-                    Err(why) => tally.ran(&name, Err(format!("at {calls} number {nth}: {why}"))),
+                    Ok(Some(left)) => tally.record(&name, Ok(left.to_owned())),
+                    Err(why) => tally.record(&name, Err(format!("at {calls} number {nth}: {why}"))),
                 }
                 nth += stride();
             }
         }
     }
-    tally.end();
+    tally.finish();
 }
 
 /// A file that is already in place must be synced again, because the process that renamed it may
 /// have died before it synced the directory.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_lies_there_already_is_synced_before_it_counts() {
-    if !is_here() {
+async fn existing_files_are_synced_before_reuse() {
+    if !is_available() {
         return;
     }
     let root = tempfile::tempdir().unwrap();
-    Job::lay(root.path());
-    finish(root.path(), Act::Update).await.unwrap();
-    let mut child = begin(root.path(), Act::Update).await;
+    HostFiles::create(root.path());
+    run_to_completion(root.path(), Operation::Update)
+        .await
+        .unwrap();
+    let mut child = spawn_child(root.path(), Operation::Update).await;
     let log = root.path().join("strace");
     let arguments = ["-y", "-e", "trace=fsync"];
     let Some(strace) = Strace::attach(child.id().unwrap(), &arguments, &log).await else {
         return;
     };
-    go(&mut child).await;
+    release_child(&mut child).await;
     assert!(child.wait().await.unwrap().success());
-    let seen = strace.until_end().await;
+    let seen = strace.wait_for_exit().await;
     for name in ["artifacts", "backups", "host"] {
         let directory = format!("<{}>", root.path().join(name).display());
         assert!(seen.contains(&directory), "{name} was not synced:\n{seen}");
@@ -114,19 +116,19 @@ async fn what_lies_there_already_is_synced_before_it_counts() {
 
 /// Returns which binary was installed after the fault, or `None` if the process made fewer than
 /// `nth` such calls.
-async fn play(
-    act: Act,
+async fn run_case(
+    act: Operation,
     calls: &str,
     fault: Fault,
     nth: usize,
 ) -> Result<Option<&'static str>, String> {
     let root = tempfile::tempdir().unwrap();
-    let job = Job::lay(root.path());
-    let laid = Laid::of(&job);
-    if act == Act::RollBack {
-        finish(root.path(), Act::Update).await?;
+    let job = HostFiles::create(root.path());
+    let baseline = Baseline::of(&job);
+    if act == Operation::RollBack {
+        run_to_completion(root.path(), Operation::Update).await?;
     }
-    let mut child = begin(root.path(), act).await;
+    let mut child = spawn_child(root.path(), act).await;
     let (signal, error) = ("signal=KILL", "error=EIO");
     let with = match fault {
         Fault::Kill => signal,
@@ -139,31 +141,31 @@ async fn play(
     let Some(strace) = strace else {
         return Ok(None);
     };
-    go(&mut child).await;
+    release_child(&mut child).await;
     // The failed write may have been the runtime's own wakeup, which hangs the process. Kill it in
     // that case.
-    if timeout(HANGS_AFTER, child.wait()).await.is_err() {
+    if timeout(CHILD_TIMEOUT, child.wait()).await.is_err() {
         child.kill().await.unwrap();
     }
-    let seen = strace.until_end().await;
-    let met = seen.contains("(INJECTED)") || seen.contains("killed by SIGKILL");
-    let left = job.look(&laid)?;
-    finish(root.path(), act).await?;
-    let after = job.look(&laid)?;
+    let seen = strace.wait_for_exit().await;
+    let injected = seen.contains("(INJECTED)") || seen.contains("killed by SIGKILL");
+    let left = job.check_installed(&baseline)?;
+    run_to_completion(root.path(), act).await?;
+    let after = job.check_installed(&baseline)?;
     let wanted = match act {
-        Act::Update => "new",
-        Act::RollBack => "old",
+        Operation::Update => "new",
+        Operation::RollBack => "old",
     };
     if after != wanted {
         return Err(format!("recovery left {after}"));
     }
-    job.is_tidy()?;
-    Ok(met.then_some(left))
+    job.check_no_leftovers()?;
+    Ok(injected.then_some(left))
 }
 
 /// Spawns this test binary as a child that waits for a line on stdin before it starts the
 /// operation.
-async fn begin(root: &Path, act: Act) -> Child {
+async fn spawn_child(root: &Path, act: Operation) -> Child {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args([
             "--exact",
@@ -187,15 +189,15 @@ async fn begin(root: &Path, act: Act) -> Child {
     child
 }
 
-async fn go(child: &mut Child) {
+async fn release_child(child: &mut Child) {
     // The write can fail if the injected fault has already killed the child.
     let _ = child.stdin.as_mut().unwrap().write_all(b"go\n").await;
 }
 
 /// Runs the whole operation in a new process, without faults.
-async fn finish(root: &Path, act: Act) -> Result<(), String> {
-    let mut child = begin(root, act).await;
-    go(&mut child).await;
+async fn run_to_completion(root: &Path, act: Operation) -> Result<(), String> {
+    let mut child = spawn_child(root, act).await;
+    release_child(&mut child).await;
     let output = child.wait_with_output().await.unwrap();
     if output.status.success() {
         Ok(())
@@ -210,17 +212,17 @@ async fn finish(root: &Path, act: Act) -> Result<(), String> {
 #[test]
 #[ignore = "the body of a process that other tests start"]
 fn child_body() {
-    let Ok(told) = std::env::var(CHILD) else {
+    let Ok(instructions) = std::env::var(CHILD) else {
         return;
     };
-    let (act, root) = told.split_once(':').unwrap();
+    let (act, root) = instructions.split_once(':').unwrap();
     let act = match act {
-        "Update" => Act::Update,
-        _ => Act::RollBack,
+        "Update" => Operation::Update,
+        _ => Operation::RollBack,
     };
     println!("waiting");
     std::io::stdin().read_line(&mut String::new()).unwrap();
-    let job = Job::at(Path::new(root));
+    let job = HostFiles::open(Path::new(root));
     let url = format!("file://{root}/origin/release");
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -7,7 +7,7 @@ use std::fmt;
 use tokio::time::Instant;
 
 pub struct Tally {
-    net: &'static str,
+    suite: &'static str,
     began: Instant,
     runs: usize,
     faults: BTreeMap<String, usize>,
@@ -16,9 +16,9 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub fn new(net: &'static str) -> Self {
+    pub fn new(suite: &'static str) -> Self {
         Self {
-            net,
+            suite,
             began: Instant::now(),
             runs: 0,
             faults: BTreeMap::new(),
@@ -28,7 +28,7 @@ impl Tally {
     }
 
     /// Records one run with `fault`. The outcome is how the run ended, or the violation.
-    pub fn ran(&mut self, fault: &str, outcome: Result<String, String>) {
+    pub fn record(&mut self, fault: &str, outcome: Result<String, String>) {
         self.runs += 1;
         *self.faults.entry(fault.to_owned()).or_default() += 1;
         match outcome {
@@ -41,12 +41,12 @@ impl Tally {
     }
 
     /// Prints the summary line, and panics if there was a violation.
-    pub fn end(self) {
+    pub fn finish(self) {
         println!("{self}");
         assert!(
             self.violations.is_empty(),
             "{}: {:#?}",
-            self.net,
+            self.suite,
             self.violations
         );
     }
@@ -61,7 +61,7 @@ impl fmt::Display for Tally {
         write!(
             f,
             "net {}: runs={} violations={} seconds={:.0} faults: {} covered: {}",
-            self.net,
+            self.suite,
             self.runs,
             self.violations.len(),
             self.began.elapsed().as_secs_f64(),

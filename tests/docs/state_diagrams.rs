@@ -17,7 +17,7 @@ fn diagram(edges: &Edges) -> String {
 }
 
 #[test]
-fn architecture_shows_the_machines_as_they_are() {
+fn state_diagrams_match_transition_tables() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/docs/internals/state-machines.md"

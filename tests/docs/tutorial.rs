@@ -54,8 +54,8 @@ fn tutorial_runs_as_written() {
     );
     std::fs::write(home.path().join("tutorial.sh"), script).unwrap();
     let log = tempfile::NamedTempFile::new().unwrap();
-    let status = Command::new("bash")
-        .arg("tutorial.sh")
+    let status = Command::new("timeout")
+        .args(["300", "bash", "tutorial.sh"])
         .current_dir(home.path())
         .env("HOME", home.path())
         .stdin(Stdio::null())
@@ -75,4 +75,10 @@ fn tutorial_runs_as_written() {
         );
     }
     assert!(!home.path().join("aegis-tour").exists());
+    let left = Command::new("pgrep")
+        .arg("-af")
+        .arg(home.path())
+        .output()
+        .unwrap();
+    assert_eq!(String::from_utf8_lossy(&left.stdout), "");
 }

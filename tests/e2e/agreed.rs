@@ -13,7 +13,9 @@ use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, PATIENCE, standing, told, typed};
+use aegis_updates_testbed::stage::{
+    FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok, scope_status,
+};
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -22,36 +24,36 @@ use crate::rolls::NAMES;
 use crate::signed::{summary, versions};
 
 /// How long one approver withholds approval. Longer than any of the daemon's own timeouts.
-const UNDECIDED: Duration = Duration::from_secs(60);
+const APPROVAL_DELAY: Duration = Duration::from_secs(60);
 /// Interval between attempts to start the plan without that approval.
-const TRIES_EVERY: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An approver, with the paths of their token file and signing key.
-pub struct Person {
+pub struct Approver {
     pub token: String,
     pub key: String,
 }
 
-impl Person {
+impl Approver {
     pub async fn new(cluster: &Cluster, name: &str) -> Self {
         let at = cluster.hosts[0].directory.join(name);
         let key = at.display().to_string();
-        told(cluster, "n1", &["release", "keygen", &key]).await;
+        run_cli_ok(cluster, "n1", &["release", "keygen", &key]).await;
         let public = format!("{key}.pub");
         let create = [
             "token", "create", "--role", "approver", "--id", name, "--key", &public,
         ];
-        let made = typed(cluster, "n1", &create).await;
-        assert!(made.status.success(), "{made:?}");
+        let created = run_cli(cluster, "n1", &create).await;
+        assert!(created.status.success(), "{created:?}");
         let token = format!("{key}.token");
-        std::fs::write(&token, &made.stdout).unwrap();
+        std::fs::write(&token, &created.stdout).unwrap();
         Self { token, key }
     }
 
-    async fn approves(&self, cluster: &Cluster) -> Output {
+    async fn approve_with_cli(&self, cluster: &Cluster) -> Output {
         let approve = ["plan", "approve", "p-1", "--key", &self.key];
         let words = [&["--yes", "--token-file", &self.token], &approve[..]].concat();
-        typed(cluster, "n2", &words).await
+        run_cli(cluster, "n2", &words).await
     }
 
     pub fn api(&self, cluster: &Cluster) -> Api {
@@ -63,8 +65,14 @@ impl Person {
     }
 
     /// Builds a signed approval request, as an external program would.
-    pub async fn signs(&self, cluster: &Cluster, plan: &str, revision: u64, of: &Release) -> Value {
-        let shown = cluster.api.get("/cluster", PATIENCE).await.unwrap();
+    pub async fn sign_approval(
+        &self,
+        cluster: &Cluster,
+        plan: &str,
+        revision: u64,
+        of: &Release,
+    ) -> Value {
+        let shown = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
         let (
             id,
             Release {
@@ -80,14 +88,19 @@ impl Person {
     }
 
     /// Submits an approval of p-1. Returns the error message if it is rejected.
-    async fn brings(&self, cluster: &Cluster, approval: &Value, key: &str) -> Option<String> {
+    async fn submit_approval(
+        &self,
+        cluster: &Cluster,
+        approval: &Value,
+        key: &str,
+    ) -> Option<String> {
         let api = self.api(cluster);
-        let answer = api.post("/plans/p-1/approvals", approval, key, PATIENCE);
+        let answer = api.post("/plans/p-1/approvals", approval, key, WAIT_TIMEOUT);
         answer.await.err().map(|refused| refused.to_string())
     }
 }
 
-async fn participants(cluster: &Cluster, scope: &str, nodes: &str, approvers: &str) {
+async fn set_approvers(cluster: &Cluster, scope: &str, nodes: &str, approvers: &str) {
     let set = [
         "scope",
         "set",
@@ -97,38 +110,38 @@ async fn participants(cluster: &Cluster, scope: &str, nodes: &str, approvers: &s
         "--approvers",
         approvers,
     ];
-    told(cluster, "n1", &set).await;
+    run_cli_ok(cluster, "n1", &set).await;
 }
 
 /// Creates p-1 for the scope `payments`. The plan then waits for approvals.
-async fn proposed(cluster: &Cluster) -> Release {
-    let recipe = Recipe::sound("1.1.0");
+async fn propose_plan(cluster: &Cluster) -> Release {
+    let recipe = Recipe::healthy("1.1.0");
     let (release, url) = cluster.publish(&recipe, "server").await.unwrap();
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--detach"];
     let what = ["--sha256", &release.sha256, "--scope", "payments"];
-    let roll = [&roll[..], &what, &HASTE[..]].concat();
+    let roll = [&roll[..], &what, &FAST_ROLL_FLAGS[..]].concat();
     // The control socket does not identify the caller, who could be one of the approvers, so a
     // token is required.
-    let unknown = typed(cluster, "n3", &roll).await;
-    let said = String::from_utf8_lossy(&unknown.stderr).into_owned();
-    assert!(said.contains("--token-file"), "{said}");
-    let made = ["token", "create", "--role", "operator", "--id", "dora"];
+    let unknown = run_cli(cluster, "n3", &roll).await;
+    let message = String::from_utf8_lossy(&unknown.stderr).into_owned();
+    assert!(message.contains("--token-file"), "{message}");
+    let created = ["token", "create", "--role", "operator", "--id", "dora"];
     let dora = cluster.hosts[0].directory.join("dora.token");
-    std::fs::write(&dora, typed(cluster, "n1", &made).await.stdout).unwrap();
+    std::fs::write(&dora, run_cli(cluster, "n1", &created).await.stdout).unwrap();
     let as_dora = ["--token-file", dora.to_str().unwrap()];
-    let rolled = typed(cluster, "n3", &[&as_dora, &roll[..]].concat()).await;
+    let rolled = run_cli(cluster, "n3", &[&as_dora, &roll[..]].concat()).await;
     assert_eq!(rolled.status.code(), Some(13), "{rolled:?}");
     release
 }
 
 /// Asserts that p-1 cannot start, and that exactly these approvals are missing.
-async fn waits_for(cluster: &Cluster, missing: &[&str]) {
-    let early = typed(cluster, "n1", &["plan", "execute", "p-1"]).await;
-    let said = String::from_utf8_lossy(&early.stderr).into_owned();
-    assert!(said.contains("not_approved"), "{early:?}");
-    let shown = cluster.api.get("/plans/p-1", PATIENCE).await.unwrap();
+async fn assert_missing_approvals(cluster: &Cluster, missing: &[&str]) {
+    let early = run_cli(cluster, "n1", &["plan", "execute", "p-1"]).await;
+    let message = String::from_utf8_lossy(&early.stderr).into_owned();
+    assert!(message.contains("not_approved"), "{early:?}");
+    let shown = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
     assert_eq!(shown["plan"]["approvals_missing"], json!(missing));
-    let scope = standing(cluster, "payments").await;
+    let scope = scope_status(cluster, "payments").await;
     assert_eq!(
         (scope.kind, scope.residency, scope.transition),
         (
@@ -139,41 +152,42 @@ async fn waits_for(cluster: &Cluster, missing: &[&str]) {
     );
 }
 
-async fn kill_the_leader(cluster: &mut Cluster) {
+async fn restart_leader(cluster: &mut Cluster) {
     let leader = cluster.leader().await.unwrap();
     cluster.host_mut(&leader).unwrap().kill().await.unwrap();
-    wait_until(PATIENCE, "another leads", async || {
+    wait_until(WAIT_TIMEOUT, "another leads", async || {
         cluster.leader().await.is_ok_and(|now| now != leader)
     })
     .await;
     cluster.start_daemon(&leader).unwrap();
-    cluster.answers(&leader).await.unwrap();
+    cluster.wait_for_api(&leader).await.unwrap();
 }
 
 /// Checks that only current approvers of the scope can approve, and only for the current revision.
 ///
 /// Anna, Ben and Carl approve for `payments`, Erik for `search`, and Frank for no scope. Returns
 /// Ben, whose approval is the only one still missing.
-async fn only_participants_count(cluster: &Cluster) -> Person {
-    let anna = Person::new(cluster, "anna").await;
-    let ben = Person::new(cluster, "ben").await;
-    let carl = Person::new(cluster, "carl").await;
-    let erik = Person::new(cluster, "erik").await;
-    let frank = Person::new(cluster, "frank").await;
-    participants(cluster, "payments", "n1,n2", "anna,ben,carl").await;
-    participants(cluster, "search", "n3", "erik").await;
-    let release = proposed(cluster).await;
-    let signed = async |by: &Person, revision| by.signs(cluster, "p-1", revision, &release).await;
+async fn check_invalid_approvals(cluster: &Cluster) -> Approver {
+    let anna = Approver::new(cluster, "anna").await;
+    let ben = Approver::new(cluster, "ben").await;
+    let carl = Approver::new(cluster, "carl").await;
+    let erik = Approver::new(cluster, "erik").await;
+    let frank = Approver::new(cluster, "frank").await;
+    set_approvers(cluster, "payments", "n1,n2", "anna,ben,carl").await;
+    set_approvers(cluster, "search", "n3", "erik").await;
+    let release = propose_plan(cluster).await;
+    let signed =
+        async |by: &Approver, revision| by.sign_approval(cluster, "p-1", revision, &release).await;
 
     let older = signed(&ben, 1).await;
-    assert_eq!(ben.brings(cluster, &older, "first").await, None);
-    waits_for(cluster, &["anna", "carl"]).await;
-    told(cluster, "n1", &["plan", "edit", "p-1", "--soak", "500ms"]).await;
-    waits_for(cluster, &["anna", "ben", "carl"]).await;
+    assert_eq!(ben.submit_approval(cluster, &older, "first").await, None);
+    assert_missing_approvals(cluster, &["anna", "carl"]).await;
+    run_cli_ok(cluster, "n1", &["plan", "edit", "p-1", "--soak", "500ms"]).await;
+    assert_missing_approvals(cluster, &["anna", "ben", "carl"]).await;
     let carls = signed(&carl, 2).await;
-    assert_eq!(carl.brings(cluster, &carls, "second").await, None);
-    waits_for(cluster, &["anna", "ben"]).await;
-    told(cluster, "n1", &["--yes", "token", "revoke", "carl"]).await;
+    assert_eq!(carl.submit_approval(cluster, &carls, "second").await, None);
+    assert_missing_approvals(cluster, &["anna", "ben"]).await;
+    run_cli_ok(cluster, "n1", &["--yes", "token", "revoke", "carl"]).await;
 
     let relabelled = json!({ "revision": 2, "signature": older["signature"] });
     let (outsider, foreign) = (
@@ -193,35 +207,38 @@ async fn only_participants_count(cluster: &Cluster) -> Person {
         ("an-older-revision", &ben, older, "(revision_mismatch)"),
         ("called-the-newest", &ben, relabelled, foreign),
     ] {
-        let said = who.brings(cluster, &approval, what).await.expect(what);
-        println!("{what}: {said}");
-        assert!(said.ends_with(refusal), "{what}: {said}");
+        let message = who
+            .submit_approval(cluster, &approval, what)
+            .await
+            .expect(what);
+        println!("{what}: {message}");
+        assert!(message.ends_with(refusal), "{what}: {message}");
     }
-    let yes = anna.approves(cluster).await;
-    assert!(yes.status.success(), "{yes:?}");
+    let approved = anna.approve_with_cli(cluster).await;
+    assert!(approved.status.success(), "{approved:?}");
     // Revoking Carl's token voided his approval. The scope requires it until he is removed from the
     // approvers.
-    waits_for(cluster, &["ben", "carl"]).await;
-    participants(cluster, "payments", "n1,n2", "anna,ben").await;
+    assert_missing_approvals(cluster, &["ben", "carl"]).await;
+    set_approvers(cluster, "payments", "n1,n2", "anna,ben").await;
     ben
 }
 
 /// A plan that lacks one approval stays pending for a minute and across a leader change, then runs
 /// once it is approved.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_managed_quorum_waits_for_its_last_participant() {
+async fn plan_waits_for_last_approver() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    let processes = || NAMES.map(|name| observer.record().running(name).unwrap().life);
+    let processes = || NAMES.map(|name| observer.observations().running(name).unwrap().instance);
     let before = processes();
-    let ben = only_participants_count(&cluster).await;
+    let ben = check_invalid_approvals(&cluster).await;
 
     let since = Instant::now();
-    waits_for(&cluster, &["ben"]).await;
-    kill_the_leader(&mut cluster).await;
-    while since.elapsed() < UNDECIDED {
-        sleep(TRIES_EVERY).await;
-        waits_for(&cluster, &["ben"]).await;
+    assert_missing_approvals(&cluster, &["ben"]).await;
+    restart_leader(&mut cluster).await;
+    while since.elapsed() < APPROVAL_DELAY {
+        sleep(RETRY_INTERVAL).await;
+        assert_missing_approvals(&cluster, &["ben"]).await;
     }
     assert_eq!(processes(), before);
     println!(
@@ -229,14 +246,14 @@ async fn a_managed_quorum_waits_for_its_last_participant() {
         since.elapsed()
     );
 
-    let yes = ben.approves(&cluster).await;
-    assert!(yes.status.success(), "{yes:?}");
-    told(&cluster, "n1", &["plan", "execute", "p-1", "--watch"]).await;
+    let approved = ben.approve_with_cli(&cluster).await;
+    assert!(approved.status.success(), "{approved:?}");
+    run_cli_ok(&cluster, "n1", &["plan", "execute", "p-1", "--watch"]).await;
     assert_eq!(
         versions(&summary(&cluster).await),
         ["1.1.0", "1.1.0", "1.0.0"]
     );
-    let scope = standing(&cluster, "payments").await;
+    let scope = scope_status(&cluster, "payments").await;
     assert_eq!(
         (scope.residency, scope.transition),
         (Residency::TargetOnly, Transition::Idle)
@@ -246,16 +263,16 @@ async fn a_managed_quorum_waits_for_its_last_participant() {
 
 /// The member's state may be stale, so it cannot know whether the value has been invalidated.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_is_cut_off_serves_no_cached_value() {
+async fn isolated_member_serves_no_cached_value() {
     let mut cluster = stage::cluster().await;
     stage::observe(&cluster).await;
-    told(
+    run_cli_ok(
         &cluster,
         "n1",
         &["cache", "set", "row", "old", "--epoch", "7"],
     )
     .await;
-    told(&cluster, "n1", &["cache", "get", "row"]).await;
+    run_cli_ok(&cluster, "n1", &["cache", "get", "row"]).await;
     for host in &mut cluster.hosts[1..] {
         host.kill().await.unwrap();
     }
@@ -263,12 +280,15 @@ async fn a_member_that_is_cut_off_serves_no_cached_value() {
         &["cache", "get", "row"][..],
         &["cache", "valid", "row", "--epoch", "7"],
     ] {
-        let asked = typed(&cluster, "n1", question).await;
+        let output = run_cli(&cluster, "n1", question).await;
         assert!(
-            !asked.status.success() && asked.stdout.is_empty(),
-            "{asked:?}"
+            !output.status.success() && output.stdout.is_empty(),
+            "{output:?}"
         );
-        let said = String::from_utf8_lossy(&asked.stderr).into_owned();
-        assert!(said.contains("error:") && !said.contains("yes"), "{said}");
+        let message = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(
+            message.contains("error:") && !message.contains("yes"),
+            "{message}"
+        );
     }
 }

@@ -4,22 +4,22 @@
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{told, typed};
+use aegis_updates_testbed::stage::{run_cli, run_cli_ok};
 use aegis_updates_testbed::support::browser::Browser;
 
 /// Creates a token and returns its secret.
-pub async fn token(cluster: &Cluster, id: &str, more: &[&str]) -> String {
-    let made = typed(
+pub async fn create_token(cluster: &Cluster, id: &str, more: &[&str]) -> String {
+    let created = run_cli(
         cluster,
         "n1",
         &[&["token", "create", "--id", id], more].concat(),
     )
     .await;
-    let said = String::from_utf8_lossy(&made.stdout).into_owned();
-    let secret = said
+    let text = String::from_utf8_lossy(&created.stdout).into_owned();
+    let secret = text
         .split_whitespace()
         .find(|word| word.starts_with("aut_"));
-    secret.unwrap_or_else(|| panic!("{made:?}")).to_owned()
+    secret.unwrap_or_else(|| panic!("{created:?}")).to_owned()
 }
 
 /// Publishes the release, runs `roll`, and returns the exit code.
@@ -36,20 +36,20 @@ pub async fn roll(cluster: &Cluster, recipe: &Recipe, flags: &[&str]) -> Option<
         &release.sha256,
     ];
     let waits = ["--drain-grace", "1500ms", "--ready-settle", "300ms"];
-    let ended = typed(cluster, "n1", &[&roll[..], &waits, flags].concat()).await;
-    println!("{}", String::from_utf8_lossy(&ended.stderr));
-    ended.status.code()
+    let output = run_cli(cluster, "n1", &[&roll[..], &waits, flags].concat()).await;
+    println!("{}", String::from_utf8_lossy(&output.stderr));
+    output.status.code()
 }
 
 /// Creates p-1 as Alice, approves it as Bob and starts it, checking the page at each step.
-async fn approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) {
+async fn start_approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) {
     let file = |name: &str| cluster.directory().join(name).display().to_string();
     let (key, public, alices, bobs) = (file("key"), file("key.pub"), file("alice"), file("bob"));
-    told(cluster, "n1", &["release", "keygen", &key]).await;
-    let bob = token(cluster, "bob", &["--role", "approver", "--key", &public]).await;
+    run_cli_ok(cluster, "n1", &["release", "keygen", &key]).await;
+    let bob = create_token(cluster, "bob", &["--role", "approver", "--key", &public]).await;
     std::fs::write(&alices, alice).unwrap();
     std::fs::write(&bobs, bob).unwrap();
-    told(
+    run_cli_ok(
         cluster,
         "n1",
         &["--yes", "cluster", "set", "--approvals", "1"],
@@ -57,11 +57,11 @@ async fn approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) {
     .await;
     let slowly = ["--soak", "60s", "--detach", "--token-file", &alices];
     assert_eq!(
-        roll(cluster, &Recipe::sound("1.1.0"), &slowly).await,
+        roll(cluster, &Recipe::healthy("1.1.0"), &slowly).await,
         Some(13)
     );
-    browser.reads("alice wants to roll 1.1.0").await;
-    browser.reads("0 of 1 approvals").await;
+    browser.wait_for_text("alice wants to roll 1.1.0").await;
+    browser.wait_for_text("0 of 1 approvals").await;
     let approve = [
         "--yes",
         "plan",
@@ -72,45 +72,50 @@ async fn approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) {
         "--token-file",
         &bobs,
     ];
-    told(cluster, "n1", &approve).await;
-    browser.reads("1 of 1 approvals: bob").await;
-    told(cluster, "n1", &["--yes", "plan", "execute", "p-1"]).await;
+    run_cli_ok(cluster, "n1", &approve).await;
+    browser.wait_for_text("1 of 1 approvals: bob").await;
+    run_cli_ok(cluster, "n1", &["--yes", "plan", "execute", "p-1"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_roll_is_paused_and_undone_by_clicking() {
+async fn web_page_pauses_and_rolls_back_a_roll() {
     let Some(browser) = Browser::start().await else {
         println!("skipped: needs chromedriver and chromium");
         return;
     };
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
-    let alice = token(&cluster, "alice", &["--role", "operator"]).await;
+    let alice = create_token(&cluster, "alice", &["--role", "operator"]).await;
     let port = cluster.hosts[1].ports.api.number;
     browser.open(&format!("stranger.example:{port}")).await;
-    browser.reads("unknown_host").await;
+    browser.wait_for_text("unknown_host").await;
     browser.sign_in(&format!("localhost:{port}"), &alice).await;
-    browser.reads("3 nodes on 1.0.0").await;
+    browser.wait_for_text("3 nodes on 1.0.0").await;
 
-    approved_roll(&cluster, &browser, &alice).await;
-    browser.reads("UPDATING").await;
+    start_approved_roll(&cluster, &browser, &alice).await;
+    browser.wait_for_text("UPDATING").await;
     let streams = "performance.getEntriesByType('resource').some((got) => got.name.endsWith('/journal/events'))";
-    assert_eq!(browser.value(streams).await, true);
+    assert_eq!(browser.evaluate(streams).await, true);
     // There is nothing to roll back until a node has been updated.
-    browser.reads("soaking for another").await;
-    browser.act("Pause", "clients complain").await;
-    browser.reads("ATTENTION").await;
-    let shown = browser.value("document.body.innerText").await.to_string();
-    let explained = typed(&cluster, "n3", &["explain", "p-1"]).await.stdout;
-    for said in [shown, String::from_utf8(explained).unwrap()] {
-        assert_eq!(said.matches("clients complain").count(), 1, "{said}");
+    browser.wait_for_text("soaking for another").await;
+    browser.confirm_action("Pause", "clients complain").await;
+    browser.wait_for_text("ATTENTION").await;
+    let shown = browser
+        .evaluate("document.body.innerText")
+        .await
+        .to_string();
+    let explained = run_cli(&cluster, "n3", &["explain", "p-1"]).await.stdout;
+    for text in [shown, String::from_utf8(explained).unwrap()] {
+        assert_eq!(text.matches("clients complain").count(), 1, "{text}");
     }
-    browser.act("Roll back to", "it is slower — back").await;
-    browser.reads("1.1.0 was rolled back").await;
+    browser
+        .confirm_action("Roll back to", "it is slower — back")
+        .await;
+    browser.wait_for_text("1.1.0 was rolled back").await;
     browser.click("Sign out").await;
-    browser.reads("Sign in").await;
+    browser.wait_for_text("Sign in").await;
 
-    let journal = typed(&cluster, "n3", &["journal", "list", "--by", "alice"]).await;
+    let journal = run_cli(&cluster, "n3", &["journal", "list", "--by", "alice"]).await;
     let journal = String::from_utf8_lossy(&journal.stdout).into_owned();
     assert!(journal.contains("clients complain"), "{journal}");
     assert!(journal.contains("it is slower — back"), "{journal}");

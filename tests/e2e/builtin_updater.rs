@@ -2,7 +2,7 @@
 
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -10,21 +10,24 @@ async fn original_routes_have_upstream_fields_and_report_failure() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let (api, member) = (&cluster.api, cluster.hosts[0].ports.api.address());
-    let version =
-        aegis_updates_testbed::support::wait::wait_for(PATIENCE, "n1 has reported", async || {
+    let version = aegis_updates_testbed::support::wait::wait_for(
+        WAIT_TIMEOUT,
+        "n1 has reported",
+        async || {
             let body = api
-                .at(&member, "GET", "/version", None, None)
+                .request(&member, "GET", "/version", None, None)
                 .await
                 .ok()?
                 .body;
             (body["agree"] == true && body["version"] == "1.0.0").then_some(body)
-        })
-        .await;
+        },
+    )
+    .await;
     assert_eq!([&version["node_id"], &version["node_name"]], ["n1", "n1"]);
 
     let unknown = "/status/123e4567-e89b-12d3-a456-426614174000";
     assert_eq!(
-        api.at(&member, "GET", unknown, None, None)
+        api.request(&member, "GET", unknown, None, None)
             .await
             .unwrap()
             .status,
@@ -32,12 +35,12 @@ async fn original_routes_have_upstream_fields_and_report_failure() {
     );
 
     let (_, url) = cluster
-        .publish(&Recipe::sound("1.1.0"), "new")
+        .publish(&Recipe::healthy("1.1.0"), "new")
         .await
         .unwrap();
     let wrong_digest = json!({ "version": "1.1.0", "binary_url": url, "sha256": "0".repeat(64) });
     let created = api
-        .post("/plan", &wrong_digest, "create", PATIENCE)
+        .post("/plan", &wrong_digest, "create", WAIT_TIMEOUT)
         .await
         .unwrap();
     let pending = json!({ "n1": "Pending", "n2": "Pending", "n3": "Pending" });
@@ -45,7 +48,7 @@ async fn original_routes_have_upstream_fields_and_report_failure() {
 
     let execute = json!({ "plan_id": created["plan"]["id"] });
     let executed = api
-        .at(&member, "POST", "/execute?wait=true", Some(&execute), None)
+        .request(&member, "POST", "/execute?wait=true", Some(&execute), None)
         .await
         .unwrap()
         .body;

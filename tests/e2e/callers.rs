@@ -6,21 +6,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aegis_updates_testbed::api::{Answer, Api};
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::api::{Api, ApiResponse};
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 /// The write timeout plus the allowed margin.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(2_500);
+const MAX_LATENCY: Duration = Duration::from_millis(2_500);
 /// Enough clients that some requests are always in flight, even if most wait for two seconds.
 const CLIENTS: usize = 40;
 /// The clients share several tokens because each principal is limited to 50 requests per second.
 const PRINCIPALS: usize = 8;
 /// Delay between two requests of one client.
-const PACE: Duration = Duration::from_millis(150);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(150);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -33,37 +33,37 @@ enum Kind {
 }
 
 #[derive(Debug, Clone)]
-struct Ask {
+struct ApiRequest {
     kind: Kind,
     method: &'static str,
     path: String,
     body: Option<Value>,
     /// The name of the token that the request creates, if any.
-    makes: Option<String>,
+    creates_token: Option<String>,
 }
 
 /// A request with its timing and response.
 #[derive(Debug)]
-struct Asked {
-    ask: Ask,
+struct Call {
+    request: ApiRequest,
     start: Instant,
     end: Instant,
-    answer: Result<Answer, String>,
+    response: Result<ApiResponse, String>,
 }
 
 /// A set of running clients.
 pub struct Callers {
     stop: CancellationToken,
     answered: Arc<AtomicUsize>,
-    clients: JoinSet<Vec<Asked>>,
+    clients: JoinSet<Vec<Call>>,
 }
 
 /// Every call that the clients made.
-pub struct Asks(Vec<Asked>);
+pub struct CallLog(Vec<Call>);
 
 /// The member to call, and the objects that the requests refer to.
 #[derive(Debug, Clone)]
-pub struct Subject {
+pub struct CallTarget {
     pub member: String,
     pub plan: String,
     /// A node whose update has not started. No request about it changes anything.
@@ -78,9 +78,12 @@ pub async fn principals(api: &Api) -> Vec<Api> {
     for number in 0..PRINCIPALS {
         let name = format!("caller-{number}");
         let body = json!({ "id": name, "role": "admin" });
-        let made = api.post("/tokens", &body, &name, PATIENCE).await.unwrap();
+        let created = api
+            .post("/tokens", &body, &name, WAIT_TIMEOUT)
+            .await
+            .unwrap();
         principals.push(Api {
-            token: made["secret"].as_str().unwrap().to_owned(),
+            token: created["secret"].as_str().unwrap().to_owned(),
             ..api.clone()
         });
     }
@@ -88,12 +91,12 @@ pub async fn principals(api: &Api) -> Vec<Api> {
 }
 
 impl Callers {
-    pub fn start(principals: &[Api], subject: &Subject) -> Self {
+    pub fn start(principals: &[Api], subject: &CallTarget) -> Self {
         let stop = CancellationToken::new();
         let answered = Arc::new(AtomicUsize::new(0));
         let mut clients = JoinSet::new();
         for number in 0..CLIENTS {
-            clients.spawn(call(
+            clients.spawn(run_client(
                 principals[number % principals.len()].clone(),
                 subject.clone(),
                 number,
@@ -113,9 +116,9 @@ impl Callers {
         self.answered.load(Ordering::Relaxed)
     }
 
-    pub async fn finish(self) -> Asks {
+    pub async fn finish(self) -> CallLog {
         self.stop.cancel();
-        Asks(
+        CallLog(
             self.clients
                 .join_all()
                 .await
@@ -126,47 +129,47 @@ impl Callers {
     }
 }
 
-async fn call(
+async fn run_client(
     api: Api,
-    subject: Subject,
+    subject: CallTarget,
     client: usize,
     stop: CancellationToken,
     answered: Arc<AtomicUsize>,
-) -> Vec<Asked> {
-    let mut asks = Vec::new();
+) -> Vec<Call> {
+    let mut calls = Vec::new();
     // Clients start at different offsets, so that every kind of request is in flight at any time.
     for number in client.. {
-        let ask = ask(&subject, client, number);
+        let request = request(&subject, client, number);
         let key =
-            matches!(ask.kind, Kind::Write | Kind::Long).then(|| format!("{client}-{number}"));
+            matches!(request.kind, Kind::Write | Kind::Long).then(|| format!("{client}-{number}"));
         let start = Instant::now();
-        let sent = api.at(
+        let sent = api.request(
             &subject.member,
-            ask.method,
-            &ask.path,
-            ask.body.as_ref(),
+            request.method,
+            &request.path,
+            request.body.as_ref(),
             key.as_deref(),
         );
-        let answer = sent.await.map_err(|error| error.to_string());
+        let response = sent.await.map_err(|error| error.to_string());
         let end = Instant::now();
         answered.fetch_add(1, Ordering::Relaxed);
-        asks.push(Asked {
-            ask,
+        calls.push(Call {
+            request,
             start,
             end,
-            answer,
+            response,
         });
         tokio::select! {
             () = stop.cancelled() => break,
-            () = sleep(PACE) => {}
+            () = sleep(REQUEST_INTERVAL) => {}
         }
     }
-    asks
+    calls
 }
 
 /// Builds a client's request with this sequence number. Reads and writes alternate.
-fn ask(subject: &Subject, client: usize, number: usize) -> Ask {
-    let Subject {
+fn request(subject: &CallTarget, client: usize, number: usize) -> ApiRequest {
+    let CallTarget {
         plan, node, body, ..
     } = subject;
     let name = format!("made-{client}-{number}");
@@ -226,40 +229,53 @@ fn ask(subject: &Subject, client: usize, number: usize) -> Ask {
         18 => get(Kind::Local, "/journal?limit=20".to_owned()),
         _ => get(Kind::Read, "/history".to_owned()),
     };
-    let makes = (path == "/tokens" && method == "POST").then_some(name);
-    Ask {
+    let creates_token = (path == "/tokens" && method == "POST").then_some(name);
+    ApiRequest {
         kind,
         method,
         path,
         body,
-        makes,
+        creates_token,
     }
 }
 
-impl Asks {
+impl CallLog {
     /// Checks the calls that overlapped the outage from `lost` to `restored`, and prints them as a
     /// table. `tokens` holds the names of all tokens that exist at the end.
-    pub fn judge(&self, lost: Instant, restored: Instant, tokens: &BTreeSet<String>) {
-        let meanwhile = |asked: &&Asked| asked.end > lost && asked.start < restored;
-        let meanwhile: Vec<&Asked> = self.0.iter().filter(meanwhile).collect();
+    pub fn check(&self, lost: Instant, restored: Instant, tokens: &BTreeSet<String>) {
+        let during_outage = |completed: &&Call| completed.end > lost && completed.start < restored;
+        let during_outage: Vec<&Call> = self.0.iter().filter(during_outage).collect();
         let mut bad = Vec::new();
         let mut table: BTreeMap<String, usize> = BTreeMap::new();
-        for asked in &meanwhile {
+        for completed in &during_outage {
             // A request in flight at either end of the outage may have reached a quorum.
-            let met_quorum = asked.start < lost || asked.end > restored;
-            if let Err(why) = asked.verdict(met_quorum, asked.waited(lost, restored)) {
-                bad.push(format!("{why}: {asked:?}"));
+            let may_have_had_quorum = completed.start < lost || completed.end > restored;
+            if let Err(why) = completed.check(
+                may_have_had_quorum,
+                completed.bounded_latency(lost, restored),
+            ) {
+                bad.push(format!("{why}: {completed:?}"));
             }
-            *table.entry(asked.row()).or_default() += 1;
+            *table.entry(completed.row()).or_default() += 1;
         }
-        bad.extend(self.0.iter().filter_map(|asked| asked.lied(tokens)));
+        bad.extend(
+            self.0
+                .iter()
+                .filter_map(|completed| completed.contradiction(tokens)),
+        );
         // This count varies, because a request takes only a few milliseconds while there is a
         // quorum.
-        let in_flight = meanwhile.iter().filter(|asked| asked.start < lost).count();
-        let slowest = meanwhile.iter().map(|asked| asked.took()).max();
+        let in_flight = during_outage
+            .iter()
+            .filter(|completed| completed.start < lost)
+            .count();
+        let slowest = during_outage
+            .iter()
+            .map(|completed| completed.latency())
+            .max();
         println!(
             "{} requests without quorum, {in_flight} of them in flight at its loss, the slowest {slowest:?}",
-            meanwhile.len()
+            during_outage.len()
         );
         for (row, count) in table {
             println!("{count:>5}  {row}");
@@ -270,65 +286,69 @@ impl Asks {
             bad.len(),
             bad.join("\n")
         );
-        assert!(meanwhile.len() >= 100, "only {} requests", meanwhile.len());
+        assert!(
+            during_outage.len() >= 100,
+            "only {} requests",
+            during_outage.len()
+        );
     }
 }
 
-impl Asked {
-    fn took(&self) -> Duration {
+impl Call {
+    fn latency(&self) -> Duration {
         self.end - self.start
     }
 
     fn code(&self) -> Option<(u16, &str)> {
-        let answer = self.answer.as_ref().ok()?;
-        let code = answer.body.get("code").and_then(Value::as_str);
-        Some((answer.status.as_u16(), code.unwrap_or_default()))
+        let response = self.response.as_ref().ok()?;
+        let code = response.body.get("code").and_then(Value::as_str);
+        Some((response.status.as_u16(), code.unwrap_or_default()))
     }
 
     /// Returns the part of the latency that must be bounded. For `Kind::Long` that is only the time
     /// without a quorum.
-    fn waited(&self, lost: Instant, restored: Instant) -> Duration {
-        match self.ask.kind {
+    fn bounded_latency(&self, lost: Instant, restored: Instant) -> Duration {
+        match self.request.kind {
             Kind::Long => self.end.min(restored) - self.start.max(lost),
-            Kind::Local | Kind::Read | Kind::Write => self.took(),
+            Kind::Local | Kind::Read | Kind::Write => self.latency(),
         }
     }
 
-    fn verdict(&self, met_quorum: bool, waited: Duration) -> Result<(), String> {
-        if waited > ANSWERED_WITHIN {
+    fn check(&self, may_have_had_quorum: bool, waited: Duration) -> Result<(), String> {
+        if waited > MAX_LATENCY {
             return Err(format!("answered after {waited:?}"));
         }
-        match (self.ask.kind, self.code()) {
+        match (self.request.kind, self.code()) {
             (_, None) => Err("not answered".to_owned()),
             (Kind::Local, Some((200, _))) => Ok(()),
             (Kind::Local, Some(_)) => Err("a local read failed".to_owned()),
             (_, Some((503, "quorum_lost" | "no_leader"))) => Ok(()),
             (Kind::Write | Kind::Long, Some((503, "outcome_unknown"))) => Ok(()),
-            (_, Some((200..500, _))) if met_quorum => Ok(()),
+            (_, Some((200..500, _))) if may_have_had_quorum => Ok(()),
             (_, Some((status, code))) => Err(format!("{status} {code}")),
         }
     }
 
     /// Reports a response that contradicts the final state: a rejected token exists, or a created
     /// one does not.
-    fn lied(&self, tokens: &BTreeSet<String>) -> Option<String> {
-        let name = self.ask.makes.as_ref()?;
+    fn contradiction(&self, tokens: &BTreeSet<String>) -> Option<String> {
+        let name = self.request.creates_token.as_ref()?;
         let exists = tokens.contains(name);
-        let lie = match self.code()? {
+        let contradicts = match self.code()? {
             (201, _) => !exists,
             (503, "quorum_lost" | "no_leader") => exists,
             _ => false,
         };
-        lie.then(|| format!("{name} exists: {exists}, but {self:?}"))
+        contradicts.then(|| format!("{name} exists: {exists}, but {self:?}"))
     }
 
     fn row(&self) -> String {
-        let path = self.ask.path.split('?').next().unwrap_or_default();
+        let path = self.request.path.split('?').next().unwrap_or_default();
         let (status, code) = self.code().unwrap_or((0, "no answer"));
-        let kind = format!("{:?}", self.ask.kind);
+        let kind = format!("{:?}", self.request.kind);
         format!(
             "{kind:<6} {:<6} {path:<32} {status} {code}",
-            self.ask.method
+            self.request.method
         )
     }
 }

@@ -9,7 +9,7 @@ use std::process::Output;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, PATIENCE, typed};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
 
@@ -20,15 +20,15 @@ const HOOK: &str = r#"["/bin/sh", "-c", "echo $NODE WHAT >> DIRECTORY/heard"]"#;
 
 /// Longer than the soak plus the health grace period, after which a failing check would have rolled
 /// the node back.
-const HELD_MS: u64 = 6_000;
+const MIN_BLOCKED_MS: u64 = 6_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn checks_take_a_release_back_or_hold_it_up_and_hooks_hear_of_each_node() {
+async fn checks_gate_the_roll_and_hooks_run_per_node() {
     let mut cluster = stage::cluster().await;
     let directory = cluster.directory().display().to_string();
     // The origin stands in for Prometheus by serving a file as the query response.
     let origin = cluster.origin.as_ref().unwrap();
-    let (prometheus, answer) = (origin.url(""), origin.path("api/v1/query"));
+    let (prometheus, response_file) = (origin.url(""), origin.path("api/v1/query"));
     let hook = |what| HOOK.replace("WHAT", what).replace("DIRECTORY", &directory);
     let unset = "[hooks]\nafter_drain = []\nafter_undrain = []";
     stage::configure(&mut cluster, unset, |_| {
@@ -47,35 +47,35 @@ async fn checks_take_a_release_back_or_hold_it_up_and_hooks_hear_of_each_node() 
     })
     .await;
     let observer = stage::observe(&cluster).await;
-    let (heard, complaint) = (
+    let (hook_log, complaint) = (
         format!("{directory}/heard"),
         format!("{directory}/complaint"),
     );
     let times = |what: &str| {
-        let heard = fs::read_to_string(&heard).unwrap();
-        heard.lines().filter(|line| line.ends_with(what)).count()
+        let hook_log = fs::read_to_string(&hook_log).unwrap();
+        hook_log.lines().filter(|line| line.ends_with(what)).count()
     };
 
-    answers(&answer, &["0"]);
+    write_query_response(&response_file, &["0"]);
     fs::write(&complaint, "orders fail\n").unwrap();
     let refused = roll(&cluster, "1.1.0", &[]).await;
-    let said = String::from_utf8_lossy(&refused.stdout);
+    let stdout = String::from_utf8_lossy(&refused.stdout);
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
     assert!(
-        said.contains("smoke") && said.contains("orders fail"),
-        "{said}"
+        stdout.contains("smoke") && stdout.contains("orders fail"),
+        "{stdout}"
     );
-    stage::all_healthy(&cluster, &observer).await;
+    stage::wait_all_healthy(&cluster, &observer).await;
     assert_eq!(["left", "prepares", "is back"].map(times), [2, 0, 2]);
 
-    answers(&answer, &[]);
+    write_query_response(&response_file, &[]);
     fs::remove_file(&complaint).unwrap();
-    fs::write(&heard, "").unwrap();
-    let mended = async {
-        is_held_up(&cluster).await;
-        answers(&answer, &["0"]);
+    fs::write(&hook_log, "").unwrap();
+    let unblock = async {
+        assert_roll_blocked(&cluster).await;
+        write_query_response(&response_file, &["0"]);
     };
-    let (done, ()) = tokio::join!(roll(&cluster, "1.2.0", &["--hook", "migrate"]), mended);
+    let (done, ()) = tokio::join!(roll(&cluster, "1.2.0", &["--hook", "migrate"]), unblock);
     assert!(done.status.success(), "{done:?}");
     assert_eq!(
         ["left", "prepares", "finishes", "is back"].map(times),
@@ -84,7 +84,7 @@ async fn checks_take_a_release_back_or_hold_it_up_and_hooks_hear_of_each_node() 
 }
 
 /// Writes a Prometheus query response with these sample values.
-fn answers(file: &Path, values: &[&str]) {
+fn write_query_response(file: &Path, values: &[&str]) {
     let rows = values
         .iter()
         .map(|value| json!({ "metric": {}, "value": [1.0, value] }));
@@ -99,7 +99,7 @@ fn answers(file: &Path, values: &[&str]) {
 
 async fn roll(cluster: &Cluster, version: &str, flags: &[&str]) -> Output {
     let (release, url) = cluster
-        .publish(&Recipe::sound(version), version)
+        .publish(&Recipe::healthy(version), version)
         .await
         .unwrap();
     let roll = [
@@ -111,23 +111,29 @@ async fn roll(cluster: &Cluster, version: &str, flags: &[&str]) -> Output {
         "--sha256",
         &release.sha256,
     ];
-    typed(
+    run_cli(
         cluster,
         "n1",
-        &[&roll[..], &["--health-grace", "3s"], flags, &HASTE].concat(),
+        &[
+            &roll[..],
+            &["--health-grace", "3s"],
+            flags,
+            &FAST_ROLL_FLAGS,
+        ]
+        .concat(),
     )
     .await
 }
 
 /// Asserts that only the first node runs the release, and that the summary reports why the roll is
 /// blocked.
-async fn is_held_up(cluster: &Cluster) {
-    let held = wait_for(PATIENCE, "a node waits for an answer", async || {
+async fn assert_roll_blocked(cluster: &Cluster) {
+    let held = wait_for(WAIT_TIMEOUT, "a node waits for an answer", async || {
         let summary = summary(cluster).await;
         let waits = summary["nodes"].as_array()?.iter().any(|node| {
             let doing = node["doing"].as_str().unwrap_or_default();
             doing.contains("check orders returned no result")
-                && node["for_ms"].as_u64() > Some(HELD_MS)
+                && node["for_ms"].as_u64() > Some(MIN_BLOCKED_MS)
         });
         waits.then_some(summary)
     });

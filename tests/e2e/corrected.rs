@@ -6,14 +6,14 @@ use std::time::Duration;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, PATIENCE, told, typed};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::wait::wait_until;
 
-use crate::rolls::all_run;
+use crate::rolls::assert_all_run;
 
 /// Runs the CLI on n2, and returns the exit code and all output.
-async fn said(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
-    let done = typed(cluster, "n2", arguments).await;
+async fn run_and_capture(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
+    let done = run_cli(cluster, "n2", arguments).await;
     let text = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
     println!("$ aegis-updates {}\n{text}", arguments.join(" "));
     (done.status.code().unwrap(), text)
@@ -22,20 +22,25 @@ async fn said(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
 /// The origin accepts connections but never responds, so the plan's URL is edited, first with a
 /// typo and then to a mirror.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_that_hangs_is_fetched_from_a_mirror_by_the_same_plan() {
+async fn plan_edit_switches_hung_download_to_mirror() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    let published = cluster.publish(&Recipe::sound("1.1.0"), "hangs").await;
+    let published = cluster.publish(&Recipe::healthy("1.1.0"), "hangs").await;
     let (release, url) = published.unwrap();
     let origin = cluster.origin.as_ref().unwrap();
     std::fs::copy(origin.path("hangs"), origin.path("mirror")).unwrap();
     let create = ["plan", "create", "1.1.0", "--url", &url];
-    let create = [&create[..], &["--sha256", &release.sha256], &HASTE[..]].concat();
-    told(&cluster, "n1", &create).await;
-    origin.hold(Some("hangs"));
-    told(&cluster, "n1", &["plan", "execute", "p-1"]).await;
-    wait_until(PATIENCE, "all fetch", async || {
-        let shown = cluster.api.get("/plans/p-1", PATIENCE).await.unwrap();
+    let create = [
+        &create[..],
+        &["--sha256", &release.sha256],
+        &FAST_ROLL_FLAGS[..],
+    ]
+    .concat();
+    run_cli_ok(&cluster, "n1", &create).await;
+    origin.block_downloads(Some("hangs"));
+    run_cli_ok(&cluster, "n1", &["plan", "execute", "p-1"]).await;
+    wait_until(WAIT_TIMEOUT, "all fetch", async || {
+        let shown = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
         let nodes = &shown["plan"]["node_statuses"];
         ["n1", "n2", "n3"]
             .iter()
@@ -43,20 +48,22 @@ async fn a_release_that_hangs_is_fetched_from_a_mirror_by_the_same_plan() {
     })
     .await;
 
-    let (code, text) = said(&cluster, &["plan", "edit", "--url", &origin.url("miror")]).await;
+    let (code, text) =
+        run_and_capture(&cluster, &["plan", "edit", "--url", &origin.url("miror")]).await;
     assert!(code == 3 && text.contains("404"), "{text}");
-    let (code, text) = said(&cluster, &["plan", "edit", "--url", &origin.url("mirror")]).await;
+    let (code, text) =
+        run_and_capture(&cluster, &["plan", "edit", "--url", &origin.url("mirror")]).await;
     assert_eq!(code, 0, "{text}");
     // The timeout must be under 15 s, after which the hosts would abandon the first URL anyway.
-    let is_taken = async || {
-        let shown = cluster.api.get("/plans/p-1", PATIENCE).await.unwrap();
+    let has_staged = async || {
+        let shown = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
         shown["plan"]["node_statuses"]["n1"] != "Staging"
     };
-    wait_until(Duration::from_secs(10), "n1 has it", is_taken).await;
-    let (code, text) = said(&cluster, &["watch", "p-1", "--timeout", "1m"]).await;
+    wait_until(Duration::from_secs(10), "n1 has it", has_staged).await;
+    let (code, text) = run_and_capture(&cluster, &["watch", "p-1", "--timeout", "1m"]).await;
     assert_eq!(code, 0, "{text}");
-    all_run(&cluster, &observer, &release).await;
-    let (_, text) = said(&cluster, &["plan", "diff", "p-1"]).await;
+    assert_all_run(&cluster, &observer, &release).await;
+    let (_, text) = run_and_capture(&cluster, &["plan", "diff", "p-1"]).await;
     assert!(
         text.contains("/mirror") && !text.contains("miror"),
         "{text}"
@@ -65,70 +72,71 @@ async fn a_release_that_hangs_is_fetched_from_a_mirror_by_the_same_plan() {
 
 /// The `scope` subcommands find the scope's plan, and affect no node outside the scope.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_scope_is_cut_over_and_taken_back_by_its_name() {
+async fn scope_cutover_and_rollback_by_name() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    stage::all_healthy(&cluster, &observer).await;
-    let published = cluster.publish(&Recipe::sound("1.1.0"), "server").await;
+    stage::wait_all_healthy(&cluster, &observer).await;
+    let published = cluster.publish(&Recipe::healthy("1.1.0"), "server").await;
     let (release, url) = published.unwrap();
     let from = [
         &["1.1.0", "--url", &url, "--sha256", &release.sha256],
-        &HASTE[..],
+        &FAST_ROLL_FLAGS[..],
     ]
     .concat();
-    let runs = async |versions: &str| {
-        let (_, text) = said(&cluster, &["scope", "show", "search", "-o", "json"]).await;
+    let assert_scope_version = async |versions: &str| {
+        let (_, text) = run_and_capture(&cluster, &["scope", "show", "search", "-o", "json"]).await;
         let shown: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(shown["versions"], serde_json::json!([versions]));
     };
-    told(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
+    run_cli_ok(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
     let cutover = ["--yes", "scope", "cutover", "search"];
-    told(&cluster, "n1", &[&cutover[..], &from].concat()).await;
-    runs("1.1.0").await;
-    let (_, text) = said(&cluster, &["scope", "partitions", "search"]).await;
+    run_cli_ok(&cluster, "n1", &[&cutover[..], &from].concat()).await;
+    assert_scope_version("1.1.0").await;
+    let (_, text) = run_and_capture(&cluster, &["scope", "partitions", "search"]).await;
     assert!(
         text.contains("no host was unreachable during p-1"),
         "{text}"
     );
     let back = ["--yes", "scope", "rollback", "search"];
-    told(&cluster, "n3", &back).await;
-    runs("1.0.0").await;
+    run_cli_ok(&cluster, "n3", &back).await;
+    assert_scope_version("1.0.0").await;
 
     for node in ["n1", "n2"] {
-        told(&cluster, "n1", &["node", "label", node, "rack=a"]).await;
+        run_cli_ok(&cluster, "n1", &["node", "label", node, "rack=a"]).await;
     }
     let labelled = ["--yes", "roll", "--labels", "rack=a"];
-    told(&cluster, "n1", &[&labelled[..], &from].concat()).await;
-    let (code, text) = said(&cluster, &back).await;
+    run_cli_ok(&cluster, "n1", &[&labelled[..], &from].concat()).await;
+    let (code, text) = run_and_capture(&cluster, &back).await;
     assert!(code == 3 && text.contains("also includes n1\n"), "{text}");
-    let (_, text) = said(&cluster, &["plan", "diff", "p-1", "p-3"]).await;
+    let (_, text) = run_and_capture(&cluster, &["plan", "diff", "p-1", "p-3"]).await;
     assert_eq!(text.lines().count(), 2, "{text}");
     assert!(text.contains("n2 → n1, n2"), "{text}");
 }
 
 /// The new plan keeps the single node and the short deadlines of the plan that it replaces.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plan_that_is_superseded_hands_on_its_nodes_and_times() {
+async fn superseding_plan_inherits_nodes_and_deadlines() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    stage::all_healthy(&cluster, &observer).await;
-    let published = cluster.publish(&Recipe::sound("1.1.0"), "server").await;
+    stage::wait_all_healthy(&cluster, &observer).await;
+    let published = cluster.publish(&Recipe::healthy("1.1.0"), "server").await;
     let (release, url) = published.unwrap();
     let wrong = "ab".repeat(32);
     let create = ["plan", "create", "1.1.0", "--url", &url, "--nodes", "n2"];
-    let create = [&create[..], &["--sha256", &wrong], &HASTE[..]].concat();
-    told(&cluster, "n1", &create).await;
-    told(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
-    let (_, text) = said(&cluster, &["scope", "approve", "search", "--key", "none"]).await;
+    let create = [&create[..], &["--sha256", &wrong], &FAST_ROLL_FLAGS[..]].concat();
+    run_cli_ok(&cluster, "n1", &create).await;
+    run_cli_ok(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
+    let (_, text) =
+        run_and_capture(&cluster, &["scope", "approve", "search", "--key", "none"]).await;
     assert!(
         text.contains("p-1, created by ") && text.contains("Approve this plan?"),
         "{text}"
     );
     let supersede = ["--yes", "plan", "supersede", "p-1", "1.1.0", "--url", &url];
     let supersede = [&supersede[..], &["--sha256", &release.sha256]].concat();
-    told(&cluster, "n1", &supersede).await;
-    let (_, text) = said(&cluster, &["plan", "diff", "p-1", "p-2", "-o", "name"]).await;
+    run_cli_ok(&cluster, "n1", &supersede).await;
+    let (_, text) = run_and_capture(&cluster, &["plan", "diff", "p-1", "p-2", "-o", "name"]).await;
     assert_eq!(text, "sha256\n");
-    let first = cluster.api.get("/plans/p-1", PATIENCE).await.unwrap();
+    let first = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
     assert_eq!(first["plan"]["status"], "Cancelled");
 }

@@ -8,19 +8,19 @@ use aegis_updates_api::summary::Summary;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, PATIENCE, typed};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::http::request;
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
 
-const COPIED: &[&str] = &["--back-up-data"];
+const BACK_UP_DATA: &[&str] = &["--back-up-data"];
 
 /// Publishes a release that changes the data format, and returns its URL.
-async fn offered(cluster: &Cluster, version: &str) -> (String, Release) {
+async fn publish_format_change(cluster: &Cluster, version: &str) -> (String, Release) {
     let origin = cluster.origin.as_ref().unwrap();
     let recipe = Recipe::faulty(version, "changes-format");
-    let release = recipe.mint(&reference_node(), &origin.path(version)).await;
+    let release = recipe.build(&reference_node(), &origin.path(version)).await;
     (origin.url(version), release.unwrap())
 }
 
@@ -29,10 +29,15 @@ async fn roll(
     version: &str,
     url: &str,
     sha256: &str,
-    how: &[&str],
+    flags: &[&str],
 ) -> std::process::Output {
     let roll = ["--yes", "roll", version, "--url", url, "--sha256", sha256];
-    typed(cluster, "n2", &[&roll, &HASTE[..], how].concat()).await
+    run_cli(
+        cluster,
+        "n2",
+        &[&roll, &FAST_ROLL_FLAGS[..], flags].concat(),
+    )
+    .await
 }
 
 fn address(cluster: &Cluster, host: usize) -> String {
@@ -43,44 +48,44 @@ async fn write(cluster: &Cluster, key: &str) {
     for host in 0..3 {
         let body = json!({ "key": key, "value": key });
         let to = address(cluster, host);
-        wait_for(PATIENCE, "a write is taken", async || {
-            let answer = request("POST", &to, "/api/v1/kv/keys", Some(&body))
+        wait_for(WAIT_TIMEOUT, "a write is taken", async || {
+            let response = request("POST", &to, "/api/v1/kv/keys", Some(&body))
                 .await
                 .ok()?;
-            (answer.status == 200).then_some(())
+            (response.status == 200).then_some(())
         })
         .await;
     }
 }
 
-async fn has(cluster: &Cluster, host: usize, key: &str) -> bool {
+async fn has_key(cluster: &Cluster, host: usize, key: &str) -> bool {
     let path = format!("/api/v1/kv/keys/{key}");
-    let answer = request("GET", &address(cluster, host), &path, None).await;
-    answer.unwrap().status == 200
+    let response = request("GET", &address(cluster, host), &path, None).await;
+    response.unwrap().status == 200
 }
 
 /// With `--back-up-data`, both automatic and manual rollbacks restore the copy of the data
 /// directory.
 #[tokio::test(flavor = "multi_thread")]
-async fn data_go_back_with_the_program_that_wrote_them() {
+async fn rollback_restores_data_directory_copy() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     write(&cluster, "before").await;
 
     // The binary reports a different version than the plan expects, so it never serves clients and
     // is rolled back automatically.
-    let (url, release) = offered(&cluster, "1.1.0").await;
-    let refused = roll(&cluster, "1.0.5", &url, &release.sha256, COPIED).await;
+    let (url, release) = publish_format_change(&cluster, "1.1.0").await;
+    let refused = roll(&cluster, "1.0.5", &url, &release.sha256, BACK_UP_DATA).await;
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
-    stage::all_healthy(&cluster, &observer).await;
-    assert!(has(&cluster, 0, "before").await && has(&cluster, 2, "before").await);
+    stage::wait_all_healthy(&cluster, &observer).await;
+    assert!(has_key(&cluster, 0, "before").await && has_key(&cluster, 2, "before").await);
 
-    let rolled = roll(&cluster, "1.1.0", &url, &release.sha256, COPIED).await;
+    let rolled = roll(&cluster, "1.1.0", &url, &release.sha256, BACK_UP_DATA).await;
     assert!(rolled.status.success(), "{rolled:?}");
-    assert!(has(&cluster, 1, "before").await);
+    assert!(has_key(&cluster, 1, "before").await);
     write(&cluster, "after").await;
 
-    let status = typed(&cluster, "n1", &["status", "-o", "json"]).await;
+    let status = run_cli(&cluster, "n1", &["status", "-o", "json"]).await;
     let summary: Summary = serde_json::from_slice(&status.stdout).unwrap();
     let written = summary.newest_update.unwrap().gives_up_writes_on;
     assert_eq!(
@@ -88,11 +93,11 @@ async fn data_go_back_with_the_program_that_wrote_them() {
         3,
         "the summary must list the nodes that would lose writes: {written:?}"
     );
-    let back = typed(&cluster, "n1", &["--yes", "rollback"]).await;
+    let back = run_cli(&cluster, "n1", &["--yes", "rollback"]).await;
     assert!(back.status.success(), "{back:?}");
     for host in 0..3 {
-        assert!(has(&cluster, host, "before").await);
-        assert!(!has(&cluster, host, "after").await);
+        assert!(has_key(&cluster, host, "before").await);
+        assert!(!has_key(&cluster, host, "after").await);
         let set_aside = cluster.hosts[host]
             .database_dir()
             .join(".aegis-updates/given-up");
@@ -102,7 +107,7 @@ async fn data_go_back_with_the_program_that_wrote_them() {
 
 /// Sets every host's restore hook to `script`, which runs in the database directory with the
 /// install path as `$1`.
-fn restores_by(cluster: &Cluster, script: &str) {
+fn set_restore_hook(cluster: &Cluster, script: &str) {
     for host in &cluster.hosts {
         let text = std::fs::read_to_string(host.config_path()).unwrap();
         let text = text.replace("\nrestore =", "\n# restore =");
@@ -124,31 +129,31 @@ fn restores_by(cluster: &Cluster, script: &str) {
 /// Runs `rollback --restore` without a restore hook, then with one that fails, then with one that
 /// works.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_databases_backups_lead_back_from_an_irreversible_release() {
+async fn rollback_restores_database_backups_after_irreversible_release() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    let says = async |words: &[&str], what: &str| {
-        let output = typed(&cluster, "n1", words).await;
-        let said = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
-        println!("$ {}\n{said}", words.join(" "));
-        assert!(said.contains(what), "{what}");
+    let run_expecting = async |words: &[&str], what: &str| {
+        let output = run_cli(&cluster, "n1", words).await;
+        let printed = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
+        println!("$ {}\n{printed}", words.join(" "));
+        assert!(printed.contains(what), "{what}");
         output.status.success()
     };
     let restore = ["--yes", "rollback", "--restore"];
     write(&cluster, "before").await;
-    let (url, release) = offered(&cluster, "1.1.0").await;
-    let how = ["--irreversible", "--snapshot", "--canary", "2"];
-    roll(&cluster, "1.1.0", &url, &release.sha256, &how).await;
+    let (url, release) = publish_format_change(&cluster, "1.1.0").await;
+    let flags = ["--irreversible", "--snapshot", "--canary", "2"];
+    roll(&cluster, "1.1.0", &url, &release.sha256, &flags).await;
     write(&cluster, "after").await;
-    assert!(!says(&["--yes", "rollback"], "--restore").await);
+    assert!(!run_expecting(&["--yes", "rollback"], "--restore").await);
 
-    assert!(!says(&restore, "adapter_cannot").await);
-    stage::all_healthy(&cluster, &observer).await;
+    assert!(!run_expecting(&restore, "adapter_cannot").await);
+    stage::wait_all_healthy(&cluster, &observer).await;
 
-    restores_by(&cluster, "rm -f data.log && echo the tape tore && false");
-    assert!(!says(&restore, "tore").await);
-    says(&["status"], "its restore failed").await;
-    says(&["status"], "rollback p-1 --restore").await;
+    set_restore_hook(&cluster, "rm -f data.log && echo the tape tore && false");
+    assert!(!run_expecting(&restore, "tore").await);
+    run_expecting(&["status"], "its restore failed").await;
+    run_expecting(&["status"], "rollback p-1 --restore").await;
     let mut serving = 0;
     for host in 0..3 {
         serving += usize::from(
@@ -167,17 +172,17 @@ async fn the_databases_backups_lead_back_from_an_irreversible_release() {
     for host in &cluster.hosts {
         std::fs::set_permissions(host.install_path(), Permissions::from_mode(0o755)).unwrap();
     }
-    restores_by(&cluster, "test ! -x $1 && cp backups/$BACKUP/data.log .");
-    assert!(says(&restore, "1.0.0").await);
+    set_restore_hook(&cluster, "test ! -x $1 && cp backups/$BACKUP/data.log .");
+    assert!(run_expecting(&restore, "1.0.0").await);
     let mut untouched = 0;
     for host in 0..3 {
-        assert!(has(&cluster, host, "before").await);
-        untouched += usize::from(has(&cluster, host, "after").await);
+        assert!(has_key(&cluster, host, "before").await);
+        untouched += usize::from(has_key(&cluster, host, "after").await);
     }
     assert_eq!(
         untouched, 1,
         "the node that was never updated keeps its data"
     );
-    says(&["status"], "1.1.0 was rolled back").await;
-    assert!(!says(&restore, "nothing_to_roll_back").await);
+    run_expecting(&["status"], "1.1.0 was rolled back").await;
+    assert!(!run_expecting(&restore, "nothing_to_roll_back").await);
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, PATIENCE, typed};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::http::request;
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
@@ -50,7 +50,12 @@ async fn release(
     let recipe = Recipe::faulty(version, fault);
     let (release, url) = cluster.publish(&recipe, version).await.unwrap();
     let named = ["--yes", version, "--url", &url, "--sha256", &release.sha256];
-    typed(cluster, "n1", &[verb, &named, &HASTE, flags].concat()).await
+    run_cli(
+        cluster,
+        "n1",
+        &[verb, &named, &FAST_ROLL_FLAGS, flags].concat(),
+    )
+    .await
 }
 
 /// Asserts the exit code, and that the output has these phrases regardless of line breaks.
@@ -121,7 +126,7 @@ async fn rehearsal_refuses_bad_releases_before_any_drain() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_that_returns_with_less_stays_out_and_is_restored() {
+async fn node_that_lost_data_stays_drained_until_restored() {
     let cluster = cluster().await;
     let skip = ["--skip-rehearsal"];
     let failing = release(&cluster, &["roll"], "1.1.0", "data-routes-fail", &skip).await;
@@ -149,7 +154,7 @@ async fn node_that_returns_with_less_stays_out_and_is_restored() {
     .await;
     assert_eq!(ready.unwrap().status, 503);
 
-    let restored = typed(&cluster, "n1", &["--yes", "rollback"]).await;
+    let restored = run_cli(&cluster, "n1", &["--yes", "rollback"]).await;
     assert_output(&restored, 0, &["restored documents from before the roll"]);
     assert_eq!(contents(&cluster), [DOCUMENTS; 3]);
 }
@@ -167,23 +172,23 @@ async fn loss_after_a_restart_needs_explicit_acceptance() {
     let paused = release(&cluster, &["roll"], "1.1.0", "loses-documents", &flags).await;
     assert_output(&paused, NEEDS_OPERATOR, &["data is missing"]);
     assert_output(
-        &typed(&cluster, "n1", &["--yes", "plan", "cancel", "p-1"]).await,
+        &run_cli(&cluster, "n1", &["--yes", "plan", "cancel", "p-1"]).await,
         0,
         &[],
     );
 
     let restart = [
         &["--yes", "restart", "--nodes", "n2", "--skip-rehearsal"],
-        &HASTE[..],
+        &FAST_ROLL_FLAGS[..],
     ]
     .concat();
     assert_output(
-        &typed(&cluster, "n1", &restart).await,
+        &run_cli(&cluster, "n1", &restart).await,
         FAILED,
         &["--accept-loss MODEL"],
     );
     let accepting = [&restart[..], &["--accept-loss", "documents"]].concat();
-    assert_output(&typed(&cluster, "n1", &accepting).await, 0, &[]);
+    assert_output(&run_cli(&cluster, "n1", &accepting).await, 0, &[]);
     let ready = request(
         "GET",
         &cluster.hosts[1].ports.probes.address(),
@@ -205,7 +210,7 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
     let edited = contents(&cluster)[1].replace("b\n", "edited\n");
     fs::write(&files(&cluster)[1], &edited).unwrap();
 
-    let refused = typed(&cluster, "n1", &["--yes", "rollback"]).await;
+    let refused = run_cli(&cluster, "n1", &["--yes", "rollback"]).await;
     assert_output(
         &refused,
         NEEDS_OPERATOR,
@@ -215,7 +220,7 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
             "add --accept-loss documents",
         ],
     );
-    let accepted = typed(
+    let accepted = run_cli(
         &cluster,
         "n1",
         &["--yes", "rollback", "--accept-loss", "documents"],
@@ -240,7 +245,7 @@ async fn deletes_that_bypass_the_balancer_cause_no_alarm() {
     for address in addresses.iter() {
         for key in 0..800 {
             let body = json!({ "key": key.to_string(), "value": key });
-            wait_for(PATIENCE, "a write", async || {
+            wait_for(WAIT_TIMEOUT, "a write", async || {
                 request("POST", address, "/api/v1/kv/keys", Some(&body))
                     .await
                     .ok()

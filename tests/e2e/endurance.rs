@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::stage::{PATIENCE, told, typed};
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::{acts, stage};
 use serde_json::json;
@@ -21,17 +21,20 @@ const MIB: u64 = 1 << 20;
 /// ledger refers to.
 const BINARIES_MAX: usize = 12;
 
-fn on_disk(path: &Path) -> u64 {
+fn disk_usage(path: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(path) else {
         // The path is a file, or has just been removed.
         return fs::symlink_metadata(path).map_or(0, |file| file.len());
     };
-    entries.flatten().map(|entry| on_disk(&entry.path())).sum()
+    entries
+        .flatten()
+        .map(|entry| disk_usage(&entry.path()))
+        .sum()
 }
 
 /// Returns the process's anonymous resident memory in bytes. The binary's own pages are excluded
 /// because they grow whenever code runs for the first time.
-fn resident(pid: u32) -> u64 {
+fn anonymous_memory(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status
         .lines()
@@ -46,29 +49,29 @@ fn resident(pid: u32) -> u64 {
 }
 
 /// Returns the highest disk use (excluding binaries) and the highest daemon memory use of any host.
-fn held(cluster: &Cluster) -> (u64, u64) {
+fn peak_usage(cluster: &Cluster) -> (u64, u64) {
     let hosts = || cluster.hosts.iter();
     let records = ["raft", "ledger", "supervisor", "trust"];
     let disk = hosts().map(|host| {
-        let of = |name: &&str| on_disk(&host.directory.join("updater").join(name));
+        let of = |name: &&str| disk_usage(&host.directory.join("updater").join(name));
         records.iter().map(of).sum::<u64>()
     });
-    let memory = hosts().map(|host| resident(host.daemon_pid().unwrap()));
+    let memory = hosts().map(|host| anonymous_memory(host.daemon_pid().unwrap()));
     (disk.max().unwrap(), memory.max().unwrap())
 }
 
 /// Exports, verifies and prunes the journal, as an operator's nightly job would.
 async fn export(cluster: &Cluster, file: &Path) {
-    told(cluster, "n1", &["snapshot", "propose"]).await;
-    let journal = typed(cluster, "n2", &["journal", "export"]).await;
+    run_cli_ok(cluster, "n1", &["snapshot", "propose"]).await;
+    let journal = run_cli(cluster, "n2", &["journal", "export"]).await;
     fs::write(file, journal.stdout).unwrap();
     let file = file.display().to_string();
-    told(cluster, "n3", &["journal", "verify", &file]).await;
-    told(cluster, "n1", &["journal", "prune", &file, "--keep", "0s"]).await;
+    run_cli_ok(cluster, "n3", &["journal", "verify", &file]).await;
+    run_cli_ok(cluster, "n1", &["journal", "prune", &file, "--keep", "0s"]).await;
 }
 
 /// Returns the largest number of binaries stored on any host.
-fn binaries(cluster: &Cluster) -> usize {
+fn max_binary_count(cluster: &Cluster) -> usize {
     let count = |path: PathBuf| fs::read_dir(path).map_or(0, Iterator::count);
     let hosts = cluster.hosts.iter().map(|host| {
         let updater = host.directory.join("updater");
@@ -79,34 +82,34 @@ fn binaries(cluster: &Cluster) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a hundred rolls take half an hour: cargo test --test daemons endurance -- --ignored"]
-async fn rolls_for_ever_leave_disk_and_memory_flat() {
+async fn disk_and_memory_stay_flat_over_many_rolls() {
     let cluster = stage::cluster().await;
     let mut releases = Vec::new();
     for version in ["1.1.0", "1.2.0"] {
-        let published = cluster.publish(&Recipe::sound(version), version).await;
+        let published = cluster.publish(&Recipe::healthy(version), version).await;
         releases.push(published.unwrap());
     }
-    let asked = std::env::var("ROLLS").ok();
-    let rolls = asked.map_or(ROLLS, |rolls| rolls.parse().unwrap());
+    let requested = std::env::var("ROLLS").ok();
+    let rolls = requested.map_or(ROLLS, |rolls| rolls.parse().unwrap());
     let mut seen = Vec::new();
     for roll in 1..=rolls {
         let new = match roll % NEW_EVERY {
             0 => {
                 let version = format!("1.3.{roll}");
-                let published = cluster.publish(&Recipe::sound(&version), &version).await;
+                let published = cluster.publish(&Recipe::healthy(&version), &version).await;
                 Some(published.unwrap())
             }
             _ => None,
         };
         let known = &releases[roll % releases.len()];
         let (release, url) = new.as_ref().unwrap_or(known);
-        let mut body = acts::body(&cluster, release, url, OnNodeFailure::RollbackNode);
+        let mut body = acts::plan_body(&cluster, release, url, OnNodeFailure::RollbackNode);
         body["strategy"]["allow_downgrade"] = json!(true);
         let key = format!("roll-{roll}");
-        let plan = cluster.api.begin_plan(&body, &key).await.unwrap();
+        let plan = cluster.api.start_plan(&body, &key).await.unwrap();
         let path = format!("/plans/{plan}");
-        let ended = wait_for(PATIENCE, "the roll ends", async || {
-            let shown = cluster.api.get(&path, PATIENCE).await.ok()?;
+        let ended = wait_for(WAIT_TIMEOUT, "the roll ends", async || {
+            let shown = cluster.api.get(&path, WAIT_TIMEOUT).await.ok()?;
             let status = shown["plan"]["status"].as_str()?.to_owned();
             (!["Pending", "InProgress"].contains(&status.as_str())).then_some((status, shown))
         });
@@ -115,11 +118,11 @@ async fn rolls_for_ever_leave_disk_and_memory_flat() {
         if roll % (rolls / 10).max(1) == 0 {
             let exported = cluster.hosts[0].directory.join(format!("{roll}.jsonl"));
             export(&cluster, &exported).await;
-            let (disk, memory) = held(&cluster);
+            let (disk, memory) = peak_usage(&cluster);
             println!(
                 "after {roll} rolls: {} KiB on disk and {} binaries, {} MiB in memory",
                 disk / 1024,
-                binaries(&cluster),
+                max_binary_count(&cluster),
                 memory / MIB
             );
             seen.push((disk, memory));
@@ -134,8 +137,8 @@ async fn rolls_for_ever_leave_disk_and_memory_flat() {
         assert!(memory(late) <= memory(early) * 5 / 4, "memory: {seen:?}");
     }
     // Old binaries are deleted once a minute.
-    wait_for(3 * PATIENCE, "old binaries go", async || {
-        (binaries(&cluster) <= BINARIES_MAX).then_some(())
+    wait_for(3 * WAIT_TIMEOUT, "old binaries go", async || {
+        (max_binary_count(&cluster) <= BINARIES_MAX).then_some(())
     })
     .await;
 }

@@ -1,5 +1,5 @@
 //! The cells of the crash matrix and the expected result of each. A cell combines a Raft role, an
-//! update step and the process to kill. Cells are generated from `Step::OF_ROLL`, so a new step is
+//! update step and the process to kill. Cells are generated from `Step::UPDATE_STEPS`, so a new step is
 //! covered automatically.
 
 use std::fmt;
@@ -42,14 +42,14 @@ const VICTIMS: [Victim; 3] = [Victim::Daemon, Victim::Database, Victim::Both];
 
 /// Returns every cell of the matrix.
 pub fn cells() -> impl Iterator<Item = Cell> {
-    let of_role = |role| Step::OF_ROLL.into_iter().map(move |step| (role, step));
+    let of_role = |role| Step::UPDATE_STEPS.into_iter().map(move |step| (role, step));
     let pairs = ROLES.into_iter().flat_map(of_role);
     pairs.flat_map(|(role, step)| VICTIMS.map(|victim| Cell { role, step, victim }))
 }
 
 /// Returns the twelve cells of a default run. They cover every step, both roles, and each victim
 /// four times.
-pub fn fixed() -> Vec<Cell> {
+pub fn default_cells() -> Vec<Cell> {
     let cell = |role, step, victim| Cell { role, step, victim };
     use Role::{Follower, Leader};
     use Victim::{Both, Daemon, Database};
@@ -113,22 +113,34 @@ impl fmt::Display for Cell {
 }
 
 #[test]
-fn the_fixed_cells_are_twelve_different_ones_that_meet_everything() {
-    let fixed = fixed();
-    assert_eq!(fixed.len(), 12);
+fn default_cells_cover_every_step_role_and_victim() {
+    let default_cells = default_cells();
+    assert_eq!(default_cells.len(), 12);
     let all: Vec<Cell> = cells().collect();
-    assert_eq!(all.len(), 2 * Step::OF_ROLL.len() * 3);
-    for (at, cell) in fixed.iter().enumerate() {
-        assert!(all.contains(cell) && !fixed[..at].contains(cell), "{cell}");
+    assert_eq!(all.len(), 2 * Step::UPDATE_STEPS.len() * 3);
+    for (at, cell) in default_cells.iter().enumerate() {
+        assert!(
+            all.contains(cell) && !default_cells[..at].contains(cell),
+            "{cell}"
+        );
     }
-    for step in Step::OF_ROLL {
-        assert!(fixed.iter().any(|cell| cell.step == step), "{step}");
+    for step in Step::UPDATE_STEPS {
+        assert!(default_cells.iter().any(|cell| cell.step == step), "{step}");
     }
     for victim in VICTIMS {
-        let times = fixed.iter().filter(|cell| cell.victim == victim).count();
+        let times = default_cells
+            .iter()
+            .filter(|cell| cell.victim == victim)
+            .count();
         assert_eq!(times, 4, "{victim:?}");
     }
     for role in ROLES {
-        assert_eq!(fixed.iter().filter(|cell| cell.role == role).count(), 6);
+        assert_eq!(
+            default_cells
+                .iter()
+                .filter(|cell| cell.role == role)
+                .count(),
+            6
+        );
     }
 }

@@ -21,14 +21,14 @@ use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::rules::i23;
 use aegis_updates_testbed::secrets::Secrets;
-use aegis_updates_testbed::stage::{PATIENCE, standing, told};
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli_ok, scope_status};
 use aegis_updates_testbed::support::wait::wait_until;
-use aegis_updates_testbed::tape::Tape;
+use aegis_updates_testbed::tape::Trace;
 use aegis_updates_testbed::{acts, stage};
 use rustix::process::geteuid;
 use serde_json::{Value, json};
 
-use crate::rolls::all_run;
+use crate::rolls::assert_all_run;
 use crate::rounds::ground::TIMINGS;
 
 /// Embedded in the adapter's URLs, some of which fail. It must never be leaked.
@@ -78,8 +78,8 @@ const CASES: [(Class, Cause, OnNodeFailure); 10] = [
     (Class::ManualRollbackRequested, Cause::Canary, Pause),
 ];
 
-async fn prepared() -> Cluster {
-    let mut cluster = stage::cluster_on(TIMINGS, &Recipe::sound("1.0.0")).await;
+async fn setup() -> Cluster {
+    let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let (origin, root) = (
         cluster.origin.as_ref().unwrap(),
         cluster.directory().to_owned(),
@@ -109,19 +109,19 @@ async fn prepared() -> Cluster {
         )
     })
     .await;
-    stage::name_all(&cluster).await;
+    stage::create_scope_all(&cluster).await;
     cluster
 }
 
 /// An injected fault. Dropping it removes the fault.
-enum Harm {
+enum InjectedFault {
     None,
     MovedAside(PathBuf),
     Made(PathBuf),
     Mounted(PathBuf),
 }
 
-impl Drop for Harm {
+impl Drop for InjectedFault {
     fn drop(&mut self) {
         match self {
             Self::None => {}
@@ -134,18 +134,18 @@ impl Drop for Harm {
 
 /// Returns a plan's request body and the fault that makes the plan fail, or `None` if this machine
 /// cannot inject that fault.
-async fn spoiled(
+async fn prepare_failing_plan(
     cluster: &Cluster,
     version: &str,
     cause: Cause,
-    then: OnNodeFailure,
-) -> Option<(Value, Harm)> {
+    on_failure: OnNodeFailure,
+) -> Option<(Value, InjectedFault)> {
     let recipe = match cause {
         Cause::Release(fault) => Recipe::faulty(version, fault),
-        _ => Recipe::sound(version),
+        _ => Recipe::healthy(version),
     };
     let (release, url) = cluster.publish(&recipe, version).await.unwrap();
-    let mut body = acts::body(cluster, &release, &url, then);
+    let mut body = acts::plan_body(cluster, &release, &url, on_failure);
     let deadlines = &mut body["strategy"]["deadlines"];
     // There is no balancer to wait for.
     for wait in ["drain_grace", "ready_settle", "soak"] {
@@ -154,23 +154,23 @@ async fn spoiled(
     (deadlines["verify"], deadlines["rejoin"]) = (json!("6s"), json!("2s"));
     let aside = |path: PathBuf| {
         fs::rename(&path, path.with_extension("aside")).unwrap();
-        Harm::MovedAside(path)
+        InjectedFault::MovedAside(path)
     };
-    let harm = match cause {
-        Cause::Release(_) => Harm::None,
+    let injected = match cause {
+        Cause::Release(_) => InjectedFault::None,
         Cause::Route(route) => aside(cluster.origin.as_ref().unwrap().path(route)),
         Cause::NoWorkingDirectory => aside(cluster.directory().join("place")),
         Cause::OtherBytes => {
             body["sha256"] = json!("0".repeat(64));
-            Harm::None
+            InjectedFault::None
         }
         Cause::Canary => {
             body["strategy"]["canary"] = json!(1);
-            Harm::None
+            InjectedFault::None
         }
         Cause::FileRemoved => {
             fs::write(cluster.directory().join("remove"), "").unwrap();
-            Harm::Made(cluster.directory().join("remove"))
+            InjectedFault::Made(cluster.directory().join("remove"))
         }
         Cause::NoRoom => {
             let place = cluster.hosts[1].directory.join("updater/artifacts");
@@ -178,49 +178,55 @@ async fn spoiled(
             mount
                 .args(["-t", "tmpfs", "-o", "size=64k,mode=700", "tmpfs"])
                 .arg(&place);
-            (geteuid().is_root() && mount.status().ok()?.success()).then(|| Harm::Mounted(place))?
+            (geteuid().is_root() && mount.status().ok()?.success())
+                .then(|| InjectedFault::Mounted(place))?
         }
     };
-    Some((body, harm))
+    Some((body, injected))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_rollout_names_its_class_and_goes_back_by_itself_or_when_a_person_agrees() {
-    let cluster = prepared().await;
+async fn each_failure_class_is_reported_and_rolled_back() {
+    let cluster = setup().await;
     let observer = stage::observe(&cluster).await;
-    for (number, (class, cause, then)) in CASES.into_iter().enumerate() {
+    for (number, (class, cause, on_failure)) in CASES.into_iter().enumerate() {
         let version = format!("1.{}.0", number + 1);
-        let Some((body, harm)) = spoiled(&cluster, &version, cause, then).await else {
+        let Some((body, injected)) =
+            prepare_failing_plan(&cluster, &version, cause, on_failure).await
+        else {
             println!("skipped: {class} needs root");
             continue;
         };
-        let plan = cluster.api.begin_plan(&body, &version).await.unwrap();
+        let plan = cluster.api.start_plan(&body, &version).await.unwrap();
         let shown = async || {
-            let shown = cluster.api.get(&format!("/plans/{plan}"), PATIENCE).await;
+            let shown = cluster
+                .api
+                .get(&format!("/plans/{plan}"), WAIT_TIMEOUT)
+                .await;
             shown.unwrap()["plan"].take()
         };
-        if then == Pause {
+        if on_failure == Pause {
             let waits = async || shown().await["status"] == "Paused";
-            wait_until(PATIENCE, "the plan is paused", waits).await;
+            wait_until(WAIT_TIMEOUT, "the plan is paused", waits).await;
             // The runbook checks the failure class before it acts.
-            let failure = standing(&cluster, "all").await.failure;
+            let failure = scope_status(&cluster, "all").await.failure;
             assert_eq!(
                 failure,
                 (class != Class::ManualRollbackRequested).then_some(class)
             );
-            drop(harm);
-            told(&cluster, "n3", &["--yes", "rollback"]).await;
+            drop(injected);
+            run_cli_ok(&cluster, "n3", &["--yes", "rollback"]).await;
         }
-        stage::is_back_after(&cluster, class).await;
-        all_run(&cluster, &observer, &cluster.installed).await;
+        stage::assert_rolled_back(&cluster, class).await;
+        assert_all_run(&cluster, &observer, &cluster.installed).await;
         let shown = shown().await;
         println!("{class}: {} {}", shown["status"], shown["detail"]);
     }
-    let mut secrets = Secrets::of(&cluster);
+    let mut secrets = Secrets::collect(&cluster);
     secrets.add("the database's password", PASSWORD);
-    let tape = Tape {
-        lines: secrets.search(&cluster).await.unwrap(),
-        ..Tape::default()
+    let tape = Trace {
+        events: secrets.search(&cluster).await.unwrap(),
+        ..Trace::default()
     };
     assert_eq!(i23::check(&tape), Vec::<String>::new());
 }
@@ -228,36 +234,38 @@ async fn a_failed_rollout_names_its_class_and_goes_back_by_itself_or_when_a_pers
 /// One daemon is killed before its node is drained, so the other hosts wait until the permit times
 /// out and stop no database.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hard_fork_that_waits_in_vain_for_a_host_fails_as_unreachable() {
-    let mut cluster = stage::cluster_on(TIMINGS, &Recipe::sound("1.0.0")).await;
+async fn hard_fork_fails_if_a_host_is_unreachable() {
+    let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let observer = stage::observe(&cluster).await;
-    stage::name_all(&cluster).await;
-    let published = cluster.publish(&Recipe::sound("1.1.0"), "1.1.0").await;
+    stage::create_scope_all(&cluster).await;
+    let published = cluster.publish(&Recipe::healthy("1.1.0"), "1.1.0").await;
     let (release, url) = published.unwrap();
-    let mut body = acts::body(&cluster, &release, &url, RollbackAll);
+    let mut body = acts::plan_body(&cluster, &release, &url, RollbackAll);
     body["strategy"]["hard_fork"] = json!(true);
     let deadlines = &mut body["strategy"]["deadlines"];
     // n2 must be killed within the drain grace period.
     (deadlines["drain_grace"], deadlines["drain"]) = (json!("6s"), json!("3s"));
     deadlines["in_flight"] = json!("abort");
     let from_ms = cluster.tools.clock.now_ms();
-    cluster.api.begin_plan(&body, "fork").await.unwrap();
+    cluster.api.start_plan(&body, "fork").await.unwrap();
     let mut journal = Journal::new(cluster.api.clone());
     let drains = |fact: &Fact| matches!(fact, Fact::StepEntered { node, step: Step::Draining, .. } if node.as_str() == "n2");
-    let drains = stage::until(&mut journal, 0, PATIENCE, drains).await;
+    let drains = stage::wait_for_fact(&mut journal, 0, WAIT_TIMEOUT, drains).await;
     drains.unwrap();
     cluster.hosts[1].kill().await.unwrap();
-    let turns = |fact: &Fact| matches!(fact, Fact::PlanStatus { from, .. } if from == "InProgress");
-    let turned = stage::until(&mut journal, 0, 2 * PATIENCE, turns).await;
-    turned.unwrap();
+    let leaves_in_progress =
+        |fact: &Fact| matches!(fact, Fact::PlanStatus { from, .. } if from == "InProgress");
+    let status_change =
+        stage::wait_for_fact(&mut journal, 0, 2 * WAIT_TIMEOUT, leaves_in_progress).await;
+    status_change.unwrap();
     assert_eq!(
-        standing(&cluster, "all").await.transition,
+        scope_status(&cluster, "all").await.transition,
         Transition::RollingBack
     );
     cluster.start_daemon("n2").unwrap();
-    stage::is_back_after(&cluster, Class::Unreachable).await;
-    all_run(&cluster, &observer, &cluster.installed).await;
+    stage::assert_rolled_back(&cluster, Class::Unreachable).await;
+    assert_all_run(&cluster, &observer, &cluster.installed).await;
     for name in cluster.names() {
-        assert_eq!(observer.record().starts(&name, from_ms), 0, "{name}");
+        assert_eq!(observer.observations().starts(&name, from_ms), 0, "{name}");
     }
 }

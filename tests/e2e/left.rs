@@ -6,7 +6,7 @@ use std::path::Path;
 use aegis_updates_testbed::stage;
 
 /// Lists the files of aegis-updates in the database's install directory.
-fn traces(directory: &Path) -> Vec<String> {
+fn updater_files(directory: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(directory).unwrap();
     let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names
@@ -15,15 +15,20 @@ fn traces(directory: &Path) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_leaves_keeps_its_database_and_nothing_else() {
+async fn leave_removes_updater_files_and_keeps_database_running() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let leader = cluster.leader().await.unwrap();
     let name = cluster.names().into_iter().find(|name| *name != leader);
     let name = name.unwrap();
-    let life = || observer.record().running(&name).map(|process| process.life);
+    let life = || {
+        observer
+            .observations()
+            .running(&name)
+            .map(|process| process.instance)
+    };
     let before = life();
-    stage::remove(&cluster, &name).await;
+    stage::remove_member(&cluster, &name).await;
     let host = cluster.host(&name).unwrap();
     let config = host.config_path();
     let leave = [
@@ -34,18 +39,18 @@ async fn a_host_that_leaves_keeps_its_database_and_nothing_else() {
         config.to_str().unwrap(),
     ];
     let refused = host.run(cluster.tools.command(), &leave).await.unwrap();
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(
-        said.contains("stop the daemon on this host first"),
-        "{said}"
+        stderr.contains("stop the daemon on this host first"),
+        "{stderr}"
     );
 
     cluster.host_mut(&name).unwrap().stop().await.unwrap();
     let host = cluster.host(&name).unwrap();
-    assert_eq!(traces(&host.directory).len(), 1);
+    assert_eq!(updater_files(&host.directory).len(), 1);
     let left = host.run(cluster.tools.command(), &leave).await.unwrap();
     assert!(left.status.success(), "{left:?}");
     assert!(!host.directory.join("updater").exists());
-    assert_eq!(traces(&host.directory), Vec::<String>::new());
+    assert_eq!(updater_files(&host.directory), Vec::<String>::new());
     assert_eq!(life(), before, "its database runs on");
 }

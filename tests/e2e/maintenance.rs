@@ -6,9 +6,9 @@ use std::io::Write as _;
 use std::process::Stdio;
 
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::cluster::end::processes_below;
+use aegis_updates_testbed::cluster::end::processes_under;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, PATIENCE, kill, told, typed};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, kill, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::http::request;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -16,7 +16,7 @@ use tokio::process::Child;
 use tokio::time::timeout;
 
 /// Returns the PID of a host's database, and its command line and environment as one string.
-pub fn database(cluster: &Cluster, on: &str) -> Option<(u32, String)> {
+pub fn database_process(cluster: &Cluster, on: &str) -> Option<(u32, String)> {
     let host = cluster.host(on).unwrap();
     let started_with = |pid: u32| {
         let read = |file| fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
@@ -24,86 +24,89 @@ pub fn database(cluster: &Cluster, on: &str) -> Option<(u32, String)> {
         let words = String::from_utf8_lossy(&words).replace('\0', " ");
         words.contains("--node-id").then_some((pid, words))
     };
-    let mut running = processes_below(&host.directory).into_iter();
+    let mut running = processes_under(&host.directory).into_iter();
     running.find_map(started_with)
 }
 
 async fn is_ready(cluster: &Cluster, on: &str) -> bool {
     let probes = cluster.host(on).unwrap().ports.probes.address();
-    let answer = request("GET", &probes.to_string(), "/ready", None).await;
-    answer.is_ok_and(|answer| answer.status == 200)
+    let response = request("GET", &probes.to_string(), "/ready", None).await;
+    response.is_ok_and(|response| response.status == 200)
 }
 
 /// Drains n2 and reboots it, then checks `status`, `cluster can-stop`, `node undrain` and `node
 /// logs`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drained_node_stays_away_whatever_is_done_to_its_host() {
+async fn drained_node_stays_out_of_rotation_across_reboot() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let drain = ["--reason", "a new kernel", "--yes", "node", "drain", "n2"];
-    let drained = typed(&cluster, "n1", &[&drain, &HASTE[..]].concat()).await;
+    let drained = run_cli(&cluster, "n1", &[&drain, &FAST_ROLL_FLAGS[..]].concat()).await;
     assert!(drained.status.success(), "{drained:?}");
     assert!(!is_ready(&cluster, "n2").await);
 
     // Simulate a reboot: kill the daemon and the database, then restart the daemon.
-    let (before, _) = database(&cluster, "n2").unwrap();
+    let (before, _) = database_process(&cluster, "n2").unwrap();
     cluster.host_mut("n2").unwrap().kill().await.unwrap();
     kill(before);
     cluster.start_daemon("n2").unwrap();
-    wait_for(PATIENCE, "its database runs again", async || {
-        let (now, _) = database(&cluster, "n2")?;
+    wait_for(WAIT_TIMEOUT, "its database runs again", async || {
+        let (now, _) = database_process(&cluster, "n2")?;
         (now != before).then_some(())
     })
     .await;
-    stage::all_healthy(&cluster, &observer).await;
+    stage::wait_all_healthy(&cluster, &observer).await;
     assert!(!is_ready(&cluster, "n2").await);
-    let status = typed(&cluster, "n3", &["status"]).await;
+    let status = run_cli(&cluster, "n3", &["status"]).await;
     let screen = String::from_utf8_lossy(&status.stdout).into_owned();
     assert!(
         screen.starts_with("MAINTENANCE  n2: a new kernel"),
         "{screen}"
     );
 
-    told(&cluster, "n1", &["cluster", "can-stop", "n2"]).await;
-    let waiting = must_wait(&cluster, "n3").await;
-    told(&cluster, "n1", &["node", "undrain", "n2"]).await;
+    run_cli_ok(&cluster, "n1", &["cluster", "can-stop", "n2"]).await;
+    let waiting = spawn_blocked_can_stop(&cluster, "n3").await;
+    run_cli_ok(&cluster, "n1", &["node", "undrain", "n2"]).await;
     assert!(is_ready(&cluster, "n2").await);
-    may_go(waiting).await;
+    assert_can_stop_succeeds(waiting).await;
 
     let log = cluster.host("n2").unwrap().directory.join("database.log");
     let mut log = fs::File::options().append(true).open(log).unwrap();
     writeln!(log, "only n2 wrote \x1b[2J this").unwrap();
-    let logs = typed(&cluster, "n1", &["node", "logs", "n2"]).await;
+    let logs = run_cli(&cluster, "n1", &["node", "logs", "n2"]).await;
     let lines = String::from_utf8_lossy(&logs.stdout);
     assert!(lines.contains("only n2 wrote  [2J this"), "{logs:?}");
 
     // Stop the daemon as a package upgrade does. It may be the leader.
     cluster.host_mut("n2").unwrap().stop().await.unwrap();
-    let waiting = must_wait(&cluster, "n3").await;
+    let waiting = spawn_blocked_can_stop(&cluster, "n3").await;
     cluster.start_daemon("n2").unwrap();
-    may_go(waiting).await;
+    assert_can_stop_succeeds(waiting).await;
 }
 
 /// Waits until `can-stop` fails for the node, then starts `can-stop --wait` and returns it once it
 /// has reported that it is waiting.
-async fn must_wait(cluster: &Cluster, node: &str) -> Child {
-    let asks = ["cluster", "can-stop", node];
-    wait_until(PATIENCE, "it says no", async || {
-        typed(cluster, "n1", &asks).await.status.code() == Some(3)
+async fn spawn_blocked_can_stop(cluster: &Cluster, node: &str) -> Child {
+    let can_stop = ["cluster", "can-stop", node];
+    wait_until(WAIT_TIMEOUT, "it says no", async || {
+        run_cli(cluster, "n1", &can_stop).await.status.code() == Some(3)
     })
     .await;
     let mut command = stage::command(cluster, "n1");
-    command.args(asks).arg("--wait").stderr(Stdio::piped());
+    command.args(can_stop).arg("--wait").stderr(Stdio::piped());
     let mut waiting = command.kill_on_drop(true).spawn().unwrap();
-    let mut said = BufReader::new(waiting.stderr.as_mut().unwrap()).lines();
-    let first = timeout(PATIENCE, said.next_line()).await.unwrap().unwrap();
+    let mut stderr_lines = BufReader::new(waiting.stderr.as_mut().unwrap()).lines();
+    let first = timeout(WAIT_TIMEOUT, stderr_lines.next_line())
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(first, Some(format!("{node} cannot be stopped safely now")));
     waiting
 }
 
 /// Asserts that the waiting `can-stop --wait` process exits successfully.
-async fn may_go(waiting: Child) {
-    let ended = timeout(PATIENCE, waiting.wait_with_output()).await;
+async fn assert_can_stop_succeeds(waiting: Child) {
+    let ended = timeout(WAIT_TIMEOUT, waiting.wait_with_output()).await;
     let ended = ended.unwrap().unwrap();
     assert!(ended.status.success(), "{ended:?}");
 }
@@ -115,11 +118,16 @@ pub async fn restart(cluster: &Cluster, settings: impl Fn(&str) -> String) -> st
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, settings(&text)).unwrap();
     }
-    typed(cluster, "n1", &[&["--yes", "restart"], &HASTE[..]].concat()).await
+    run_cli(
+        cluster,
+        "n1",
+        &[&["--yes", "restart"], &FAST_ROLL_FLAGS[..]].concat(),
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_settings_arrive_with_a_restart_and_go_where_they_do_not_serve() {
+async fn restart_applies_new_settings_and_reverts_bad_ones() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let begin = "[database.environment]\n";
@@ -127,16 +135,16 @@ async fn new_settings_arrive_with_a_restart_and_go_where_they_do_not_serve() {
     let done = restart(&cluster, named).await;
     assert!(done.status.success(), "{done:?}");
     for host in ["n1", "n2", "n3"] {
-        let (_, started_with) = database(&cluster, host).unwrap();
+        let (_, started_with) = database_process(&cluster, host).unwrap();
         assert!(started_with.contains("SETTING=new"), "{started_with}");
     }
 
     let unknown = |text: &str| text.replacen("\"--host\"", "\"--no-such-thing\", \"--host\"", 1);
     let refused = restart(&cluster, unknown).await;
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
-    stage::all_healthy(&cluster, &observer).await;
+    stage::wait_all_healthy(&cluster, &observer).await;
     for host in ["n1", "n2", "n3"] {
-        let (_, started_with) = database(&cluster, host).unwrap();
+        let (_, started_with) = database_process(&cluster, host).unwrap();
         assert!(started_with.contains("SETTING=new"), "{started_with}");
         assert!(!started_with.contains("--no-such-thing"), "{started_with}");
     }

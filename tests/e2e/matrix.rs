@@ -14,20 +14,20 @@ use aegis_updates_testbed::journal::{Journal, Record};
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::record::Health;
 use aegis_updates_testbed::releases::{Recipe, Release};
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::{acts, stage};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::expectation::{Cell, Role, Victim, cells, fixed};
+use crate::expectation::{Cell, Role, Victim, cells, default_cells};
 
 /// Maximum time from the kill to the end of the plan.
-const BOUND: Duration = Duration::from_secs(60);
+const PLAN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn twelve_cells() {
-    run(fixed()).await;
+    run(default_cells()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,13 +40,13 @@ async fn every_cell() {
 async fn run(cells: Vec<Cell>) {
     let mut table = Vec::new();
     let mut bad = 0;
-    let mut present: Option<Cluster> = None;
+    let mut reusable: Option<Cluster> = None;
     for (number, cell) in cells.into_iter().enumerate() {
-        let mut cluster = match present.take() {
+        let mut cluster = match reusable.take() {
             Some(cluster) => cluster,
             None => stage::cluster().await,
         };
-        let outcome = play(&mut cluster, cell, &format!("1.0.{}", number + 1)).await;
+        let outcome = run_cell(&mut cluster, cell, &format!("1.0.{}", number + 1)).await;
         let line = match &outcome {
             Ok(line) => format!("{cell} ok   {line}"),
             Err(why) => format!("{cell} BAD  {why}"),
@@ -54,7 +54,7 @@ async fn run(cells: Vec<Cell>) {
         println!("{line}");
         table.push(line);
         match outcome {
-            Ok(_) => present = Some(cluster),
+            Ok(_) => reusable = Some(cluster),
             Err(_) => bad += 1,
         }
     }
@@ -68,44 +68,44 @@ async fn run(cells: Vec<Cell>) {
 }
 
 /// Runs one cell, and returns a one-line description of the result.
-async fn play(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<String, String> {
+async fn run_cell(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<String, String> {
     let expected = cell.expectation();
     let observer = stage::observe(cluster).await;
     let node = target(cluster, cell.role).await;
-    let recipe = Recipe::sound(version);
-    let (release, url) = said(cluster.publish(&recipe, version).await)?;
+    let recipe = Recipe::healthy(version);
+    let (release, url) = stringify_error(cluster.publish(&recipe, version).await)?;
     let mut journal = Journal::new(cluster.api.clone());
-    said(journal.read_on().await)?;
+    stringify_error(journal.fetch_new().await)?;
     let begin = journal.records.len();
     let from_ms = cluster.tools.clock.now_ms();
     let plan = start(cluster, &release, &url, &node).await;
     let enters = |fact: &Fact| matches!(fact, Fact::StepEntered { node: at, step, .. } if at.as_str() == node && *step == cell.step);
-    stage::until(&mut journal, begin, PATIENCE, enters)
+    stage::wait_for_fact(&mut journal, begin, WAIT_TIMEOUT, enters)
         .await
         .map_err(|last| format!("the step was never entered; last: {last}"))?;
-    strike(cluster, &observer, &node, cell.victim).await;
-    let struck = Instant::now();
+    kill_victim(cluster, &observer, &node, cell.victim).await;
+    let killed_at = Instant::now();
     let ends = |fact: &Fact| match fact {
         Fact::PlanStatus { plan: of, to, .. } if *of == plan => {
             ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"].contains(&to.as_str())
         }
         _ => false,
     };
-    let ended = stage::until(&mut journal, begin, BOUND, ends).await;
-    let took = struck.elapsed();
+    let ended = stage::wait_for_fact(&mut journal, begin, PLAN_TIMEOUT, ends).await;
+    let took = killed_at.elapsed();
     let (status, why) = match ended {
         Ok(Record {
             fact: Fact::PlanStatus { to, detail, .. },
             ..
         }) => (to, detail.unwrap_or_default()),
         Ok(_) => ("another fact".to_owned(), String::new()),
-        Err(last) => return Err(format!("no end within {BOUND:?}; last: {last}")),
+        Err(last) => return Err(format!("no end within {PLAN_TIMEOUT:?}; last: {last}")),
     };
     if status != expected.status {
         return Err(format!("ended {status}, not {}: {why}", expected.status));
     }
-    stage::all_healthy(cluster, &observer).await;
-    judge(&observer, &node, &release, from_ms, &expected.starts).map(|starts| {
+    stage::wait_all_healthy(cluster, &observer).await;
+    check_databases(&observer, &node, &release, from_ms, &expected.starts).map(|starts| {
         format!(
             "{status} {:.1} s after, {starts} starts",
             took.as_secs_f64()
@@ -115,14 +115,14 @@ async fn play(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<String
 
 /// Checks that the node runs the release and that no other database was restarted. Returns the
 /// node's number of starts.
-fn judge(
+fn check_databases(
     observer: &Observer,
     node: &str,
     release: &Release,
     from_ms: u64,
     allowed: &std::ops::RangeInclusive<usize>,
 ) -> Result<usize, String> {
-    let record = observer.record();
+    let record = observer.observations();
     for other in ["n1", "n2", "n3"].into_iter().filter(|name| *name != node) {
         let starts = record.starts(other, from_ms);
         if starts > 0 {
@@ -144,7 +144,7 @@ fn judge(
 }
 
 async fn target(cluster: &Cluster, role: Role) -> String {
-    let leader = wait_for(PATIENCE, "a leader is elected", async || {
+    let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
         cluster.leader().await.ok()
     })
     .await;
@@ -160,17 +160,17 @@ async fn target(cluster: &Cluster, role: Role) -> String {
 
 /// Starts a plan for this node only, as soon as no safety check blocks it.
 async fn start(cluster: &Cluster, release: &Release, url: &str, node: &str) -> PlanId {
-    let mut body = acts::body(cluster, release, url, OnNodeFailure::RollbackNode);
+    let mut body = acts::plan_body(cluster, release, url, OnNodeFailure::RollbackNode);
     body["nodes"] = json!([node]);
     let key = format!("create-{}", release.version);
-    cluster.api.begin_plan(&body, &key).await.unwrap()
+    cluster.api.start_plan(&body, &key).await.unwrap()
 }
 
-async fn strike(cluster: &mut Cluster, observer: &Observer, node: &str, victim: Victim) {
+async fn kill_victim(cluster: &mut Cluster, observer: &Observer, node: &str, victim: Victim) {
     if victim != Victim::Daemon {
         // There is no process to kill while the database is being restarted.
-        if let Some(process) = observer.record().running(node) {
-            stage::kill(process.life.pid);
+        if let Some(process) = observer.observations().running(node) {
+            stage::kill(process.instance.pid);
         }
     }
     if victim != Victim::Database {
@@ -179,6 +179,6 @@ async fn strike(cluster: &mut Cluster, observer: &Observer, node: &str, victim: 
     }
 }
 
-fn said<T>(result: Result<T, aegis_updates_testbed::error::Error>) -> Result<T, String> {
+fn stringify_error<T>(result: Result<T, aegis_updates_testbed::error::Error>) -> Result<T, String> {
     result.map_err(|error| error.to_string())
 }

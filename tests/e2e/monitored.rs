@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, PATIENCE, typed};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::http::request;
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
@@ -50,13 +50,13 @@ impl Prometheus {
     }
 
     /// Returns the number of series that the query matched at any time in the last ten minutes.
-    async fn rows(&self, query: &str) -> usize {
+    async fn series_count(&self, query: &str) -> usize {
         let whenever = format!("last_over_time(({query})[10m:250ms])");
         let whenever: String = url::form_urlencoded::byte_serialize(whenever.as_bytes()).collect();
         let path = format!("/api/v1/query?query={whenever}");
-        let answer = request("GET", &self.address, &path, None).await;
-        let answer = answer.map(|answer| answer.json()).unwrap_or_default();
-        answer["data"]["result"].as_array().map_or(0, Vec::len)
+        let response = request("GET", &self.address, &path, None).await;
+        let response = response.map(|response| response.json()).unwrap_or_default();
+        response["data"]["result"].as_array().map_or(0, Vec::len)
     }
 }
 
@@ -68,7 +68,7 @@ impl Drop for Prometheus {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_panel_shows_something_of_a_roll_that_went_back() {
+async fn every_dashboard_panel_has_data_after_rollback() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let Some(prometheus) = Prometheus::start(&cluster) else {
@@ -76,17 +76,22 @@ async fn every_panel_shows_something_of_a_roll_that_went_back() {
         return;
     };
     let all = "sum(aegis_updates_node_healthy) == 3";
-    wait_for(PATIENCE, "it reads all daemons", async || {
-        (prometheus.rows(all).await == 1).then_some(())
+    wait_for(WAIT_TIMEOUT, "it reads all daemons", async || {
+        (prometheus.series_count(all).await == 1).then_some(())
     })
     .await;
     let origin = cluster.origin.as_ref().unwrap();
     let bad = Recipe::faulty("1.1.0", "never-healthy");
-    let release = bad.mint(&reference_node(), &origin.path("1.1.0")).await;
+    let release = bad.build(&reference_node(), &origin.path("1.1.0")).await;
     let (url, sha256) = (origin.url("1.1.0"), release.unwrap().sha256);
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &sha256];
     let soon = ["--verify-deadline", "3s"];
-    let refused = typed(&cluster, "n2", &[&roll[..], &soon, &HASTE].concat()).await;
+    let refused = run_cli(
+        &cluster,
+        "n2",
+        &[&roll[..], &soon, &FAST_ROLL_FLAGS].concat(),
+    )
+    .await;
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
 
     for query in [
@@ -97,13 +102,16 @@ async fn every_panel_shows_something_of_a_roll_that_went_back() {
         "aegis_updates_artifact_bytes_total{source=\"origin\"} > 1e6",
         "aegis_updates_artifact_bytes_total{source=\"member\"} > 1e6",
     ] {
-        wait_until(PATIENCE, query, async || prometheus.rows(query).await > 0).await;
+        wait_until(WAIT_TIMEOUT, query, async || {
+            prometheus.series_count(query).await > 0
+        })
+        .await;
     }
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
     for panel in dashboard["panels"].as_array().unwrap() {
         let query = panel["targets"][0]["expr"].as_str().unwrap();
-        wait_for(PATIENCE, query, async || {
-            (prometheus.rows(query).await > 0).then_some(())
+        wait_for(WAIT_TIMEOUT, query, async || {
+            (prometheus.series_count(query).await > 0).then_some(())
         })
         .await;
     }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use aegis_updates_server::control::notifier::signature;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, PATIENCE, told};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli_ok};
 use aegis_updates_testbed::support::wait::wait_for;
 use axum::Router;
 use axum::extract::{Path, State};
@@ -21,17 +21,17 @@ const SECRET: &str = "only-theirs";
 
 /// One delivery attempt by a daemon.
 #[derive(Debug, Clone)]
-struct Came {
+struct Delivery {
     /// The sender's node name, which each host uses as its URL path.
     path: String,
     is_signed: bool,
-    is_taken: bool,
+    is_accepted: bool,
     message: Value,
 }
 
 #[derive(Default)]
 struct Hook {
-    came: Vec<Came>,
+    deliveries: Vec<Delivery>,
     /// The leader that was killed.
     dead: Option<String>,
 }
@@ -52,21 +52,21 @@ async fn hook(
     let mut hook = hook.lock().unwrap();
     let is_successor = hook.dead.as_ref().is_some_and(|dead| *dead != path);
     let status = match message["event"].as_str() {
-        _ if hook.came.is_empty() => StatusCode::TEMPORARY_REDIRECT,
+        _ if hook.deliveries.is_empty() => StatusCode::TEMPORARY_REDIRECT,
         Some("plan_completed") if !is_successor => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::NO_CONTENT,
     };
-    hook.came.push(Came {
+    hook.deliveries.push(Delivery {
         path,
         is_signed: signed == signature(SECRET, time.parse().unwrap(), &body),
-        is_taken: status.is_success(),
+        is_accepted: status.is_success(),
         message,
     });
     (status, [("location", "/elsewhere")])
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_message_comes_for_each_event_whoever_leads() {
+async fn each_event_is_delivered_once_across_leader_changes() {
     let mut cluster = stage::cluster().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -82,7 +82,7 @@ async fn one_message_comes_for_each_event_whoever_leads() {
     .await;
     stage::observe(&cluster).await;
     let (release, url) = cluster
-        .publish(&Recipe::sound("1.1.0"), "1.1.0")
+        .publish(&Recipe::healthy("1.1.0"), "1.1.0")
         .await
         .unwrap();
     let roll = [
@@ -95,15 +95,16 @@ async fn one_message_comes_for_each_event_whoever_leads() {
         &release.sha256,
     ];
     // Leadership changes during the roll, because the leader's node is updated too.
-    told(&cluster, "n2", &[&roll[..], &HASTE].concat()).await;
+    run_cli_ok(&cluster, "n2", &[&roll[..], &FAST_ROLL_FLAGS].concat()).await;
 
-    let came = || shared.lock().unwrap().came.clone();
-    let end = |is_taken: bool| {
-        let is_it =
-            |one: &Came| one.message["event"] == "plan_completed" && one.is_taken == is_taken;
-        came().into_iter().rfind(is_it)
+    let deliveries = || shared.lock().unwrap().deliveries.clone();
+    let end = |is_accepted: bool| {
+        let is_it = |one: &Delivery| {
+            one.message["event"] == "plan_completed" && one.is_accepted == is_accepted
+        };
+        deliveries().into_iter().rfind(is_it)
     };
-    let refused = wait_for(PATIENCE, "its end is sent", async || end(false)).await;
+    let refused = wait_for(WAIT_TIMEOUT, "its end is sent", async || end(false)).await;
     cluster
         .host_mut(&refused.path)
         .unwrap()
@@ -111,18 +112,21 @@ async fn one_message_comes_for_each_event_whoever_leads() {
         .await
         .unwrap();
     shared.lock().unwrap().dead = Some(refused.path);
-    let taken = wait_for(PATIENCE, "another leader sends it", async || end(true)).await;
-    assert_eq!(taken.message["id"], refused.message["id"]);
-    assert_eq!(taken.message["text"], "the roll to 1.1.0 (p-1) completed");
-    let cost = taken.message["cost"].as_str().unwrap();
+    let accepted = wait_for(WAIT_TIMEOUT, "another leader sends it", async || end(true)).await;
+    assert_eq!(accepted.message["id"], refused.message["id"]);
+    assert_eq!(
+        accepted.message["text"],
+        "the roll to 1.1.0 (p-1) completed"
+    );
+    let cost = accepted.message["cost"].as_str().unwrap();
     assert!(cost.starts_with("out of rotation: up to 1 of 3"), "{cost}");
 
-    let came = came();
-    let is_sound = |one: &Came| one.is_signed && one.path != "elsewhere";
-    assert!(came.iter().all(is_sound), "{came:#?}");
-    let taken: Vec<&Came> = came.iter().filter(|one| one.is_taken).collect();
-    let events: Vec<&Value> = taken.iter().map(|one| &one.message["event"]).collect();
-    assert_eq!(events, ["plan_began", "plan_completed"], "{came:#?}");
-    assert_eq!(taken[0].message["id"], came[0].message["id"]);
-    assert_ne!(taken[0].message["id"], taken[1].message["id"]);
+    let deliveries = deliveries();
+    let is_valid = |one: &Delivery| one.is_signed && one.path != "elsewhere";
+    assert!(deliveries.iter().all(is_valid), "{deliveries:#?}");
+    let accepted: Vec<&Delivery> = deliveries.iter().filter(|one| one.is_accepted).collect();
+    let events: Vec<&Value> = accepted.iter().map(|one| &one.message["event"]).collect();
+    assert_eq!(events, ["plan_began", "plan_completed"], "{deliveries:#?}");
+    assert_eq!(accepted[0].message["id"], deliveries[0].message["id"]);
+    assert_ne!(accepted[0].message["id"], accepted[1].message["id"]);
 }

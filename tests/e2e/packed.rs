@@ -10,21 +10,21 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, told, typed};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::timings::Timings;
 
-use crate::workshop::Workshop;
+use crate::workshop::SignedRepository;
 
 /// An air-gapped cluster receives a signed repository with several releases as one archive.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repository_in_an_archive_is_trusted_and_rolled_from() {
+async fn rolls_from_an_archived_repository() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
-    let workshop = Workshop::new(&cluster, "carried").await;
-    let older = workshop.sign("1.1.0").await;
+    let signer = SignedRepository::new(&cluster, "carried").await;
+    let older = signer.sign("1.1.0").await;
     let root = cluster.hosts[0].directory.join("1.root.json");
-    fs::copy(workshop.root(), &root).unwrap();
+    fs::copy(signer.root(), &root).unwrap();
     let origin = cluster.origin.as_ref().unwrap();
     let archive = cluster.hosts[0].directory.join("carried.tar.gz");
     let pack = || {
@@ -35,7 +35,7 @@ async fn a_repository_in_an_archive_is_trusted_and_rolled_from() {
     };
     pack();
     let allowed = format!("{},upload://", origin.url(""));
-    told(
+    run_cli_ok(
         &cluster,
         "n1",
         &["--yes", "cluster", "set", "--url-allow", &allowed],
@@ -46,9 +46,9 @@ async fn a_repository_in_an_archive_is_trusted_and_rolled_from() {
     let trust = [
         "--yes", "release", "trust", &root, "--at", &at, "--copy", &copy,
     ];
-    told(&cluster, "n1", &trust).await;
-    let newest = workshop.sign("1.2.0").await;
-    workshop.sign("1.3.0").await;
+    run_cli_ok(&cluster, "n1", &trust).await;
+    let newest = signer.sign("1.2.0").await;
+    signer.sign("1.3.0").await;
     pack();
     let (repository, one) = (origin.path("carried"), format!("{copy}.one"));
     let repository = repository.display().to_string();
@@ -61,33 +61,37 @@ async fn a_repository_in_an_archive_is_trusted_and_rolled_from() {
         "--out",
         &one,
     ];
-    told(&cluster, "n2", &export).await;
-    assert!(!typed(&cluster, "n2", &export).await.status.success());
-    told(&cluster, "n2", &["release", "archive", "import", &one]).await;
+    run_cli_ok(&cluster, "n2", &export).await;
+    assert!(!run_cli(&cluster, "n2", &export).await.status.success());
+    run_cli_ok(&cluster, "n2", &["release", "archive", "import", &one]).await;
     let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
-    let roll = [&["--yes", "roll", "1.1.0", "--file", &copy], &HASTE[..]].concat();
-    let rolled = typed(&cluster, "n2", &roll).await;
+    let roll = [
+        &["--yes", "roll", "1.1.0", "--file", &copy],
+        &FAST_ROLL_FLAGS[..],
+    ]
+    .concat();
+    let rolled = run_cli(&cluster, "n2", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");
     let sent = fs::read(&older).unwrap();
     assert!((0..3).all(|host| installed(host) == sent));
     // This release was imported on n2, and no member can fetch it from the origin.
-    let roll = [&["--yes", "roll", "1.2.0"], &HASTE[..]].concat();
-    let rolled = typed(&cluster, "n3", &roll).await;
+    let roll = [&["--yes", "roll", "1.2.0"], &FAST_ROLL_FLAGS[..]].concat();
+    let rolled = run_cli(&cluster, "n3", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");
     let sent = fs::read(&newest).unwrap();
     assert!((0..3).all(|host| installed(host) == sent));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_url_of_an_archive_is_all_that_is_typed() {
+async fn rolls_an_archive_given_only_its_url() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let origin = cluster.origin.as_ref().unwrap();
     let packed = tempfile::tempdir().unwrap();
     let program = packed.path().join("reference-1.1.0/bin/server");
     fs::create_dir_all(program.parent().unwrap()).unwrap();
-    let recipe = Recipe::sound("1.1.0");
-    recipe.mint(&reference_node(), &program).await.unwrap();
+    let recipe = Recipe::healthy("1.1.0");
+    recipe.build(&reference_node(), &program).await.unwrap();
     fs::write(packed.path().join("reference-1.1.0/LICENSE"), "free").unwrap();
     let name = "reference-1.1.0-linux.tar.gz";
     let archive = origin.path(name);
@@ -98,8 +102,12 @@ async fn the_url_of_an_archive_is_all_that_is_typed() {
     fs::write(origin.path("SHA256SUMS"), format!("{digest}  {name}\n")).unwrap();
 
     let url = origin.url(name);
-    let roll = [&["--yes", "roll", "1.1.0", "--url", &url], &HASTE[..]].concat();
-    let rolled = typed(&cluster, "n2", &roll).await;
+    let roll = [
+        &["--yes", "roll", "1.1.0", "--url", &url],
+        &FAST_ROLL_FLAGS[..],
+    ]
+    .concat();
+    let rolled = run_cli(&cluster, "n2", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");
     let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
     let sent = fs::read(&program).unwrap();
@@ -109,7 +117,7 @@ async fn the_url_of_an_archive_is_all_that_is_typed() {
 /// The binary needs the files next to it, so the whole release directory is installed and rolled
 /// back as a unit.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_of_several_files_is_put_in_place_and_taken_back_as_one() {
+async fn directory_release_installs_and_rolls_back_as_a_unit() {
     let wire = |host: &mut Host| {
         let release = host.directory.join("aegis-1.0.0");
         fs::create_dir_all(release.join("bin")).unwrap();
@@ -119,8 +127,10 @@ async fn a_release_of_several_files_is_put_in_place_and_taken_back_as_one() {
         host.release_link = Some(link);
         Ok(())
     };
-    let (tools, installed) = (stage::tools(Timings::DEMO), Recipe::sound("1.0.0"));
-    let cluster = Cluster::form_wired(tools, &installed, wire).await.unwrap();
+    let (tools, installed) = (stage::tools(Timings::DEMO), Recipe::healthy("1.0.0"));
+    let cluster = Cluster::form_customized(tools, &installed, wire)
+        .await
+        .unwrap();
     stage::observe(&cluster).await;
     let origin = cluster.origin.as_ref().unwrap();
     let packed = tempfile::tempdir().unwrap();
@@ -128,19 +138,19 @@ async fn a_release_of_several_files_is_put_in_place_and_taken_back_as_one() {
     fs::create_dir_all(release.join("bin")).unwrap();
     fs::write(release.join("words"), "1.1.0").unwrap();
     let program = release.join("bin/database");
-    let recipe = Recipe::sound("1.1.0");
-    recipe.mint(&reference_node(), &program).await.unwrap();
+    let recipe = Recipe::healthy("1.1.0");
+    recipe.build(&reference_node(), &program).await.unwrap();
     let archive = origin.path("aegis-1.1.0.tar.gz");
     let mut tar = Command::new("tar");
     tar.arg("-czf").arg(&archive).arg("-C").arg(packed.path());
     assert!(tar.arg("aegis-1.1.0").status().unwrap().success());
 
-    let words = || {
-        let words = cluster.hosts.iter().map(|host| {
+    let marker_contents = || {
+        let marker_contents = cluster.hosts.iter().map(|host| {
             let link = host.release_link.as_ref().unwrap();
             fs::read_to_string(link.join("words")).unwrap()
         });
-        words.collect::<Vec<_>>()
+        marker_contents.collect::<Vec<_>>()
     };
     let alone = origin.path("program");
     fs::copy(&program, &alone).unwrap();
@@ -150,13 +160,13 @@ async fn a_release_of_several_files_is_put_in_place_and_taken_back_as_one() {
     );
     let digest = digest.to_string();
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &digest];
-    let refused = typed(&cluster, "n1", &roll).await;
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let refused = run_cli(&cluster, "n1", &roll).await;
+    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(
-        said.contains("roll an archive of the release directory"),
-        "{said}"
+        stderr.contains("roll an archive of the release directory"),
+        "{stderr}"
     );
-    assert_eq!(words(), ["1.0.0"; 3]);
+    assert_eq!(marker_contents(), ["1.0.0"; 3]);
 
     // With a release source configured, `roll` needs only the version.
     let digest = Digest::of(&fs::read(&archive).unwrap());
@@ -164,25 +174,25 @@ async fn a_release_of_several_files_is_put_in_place_and_taken_back_as_one() {
     fs::write(origin.path("SHA256SUMS"), sums).unwrap();
     let source = origin.url("aegis-{version}.tar.gz");
     let set = ["--yes", "cluster", "set", "--release-source", &source];
-    told(&cluster, "n1", &set).await;
+    run_cli_ok(&cluster, "n1", &set).await;
     let roll = ["--yes", "roll", "1.1.0"];
-    let rolled = typed(&cluster, "n2", &[&roll[..], &HASTE[..]].concat()).await;
+    let rolled = run_cli(&cluster, "n2", &[&roll[..], &FAST_ROLL_FLAGS[..]].concat()).await;
     assert!(rolled.status.success(), "{rolled:?}");
-    assert_eq!(words(), ["1.1.0"; 3]);
-    told(&cluster, "n3", &["--yes", "rollback"]).await;
-    assert_eq!(words(), ["1.0.0"; 3]);
+    assert_eq!(marker_contents(), ["1.1.0"; 3]);
+    run_cli_ok(&cluster, "n3", &["--yes", "rollback"]).await;
+    assert_eq!(marker_contents(), ["1.0.0"; 3]);
 }
 
 /// The origin is down, one host already has the release, and another has a corrupt file under the
 /// same digest.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_one_host_has_reaches_all_without_the_origin_and_past_a_member_with_wrong_bytes() {
+async fn peer_fetch_skips_corrupt_copy_while_origin_is_down() {
     let mut cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let origin = cluster.origin.take().unwrap();
     let program = origin.path("program");
-    let recipe = Recipe::sound("1.1.0");
-    recipe.mint(&reference_node(), &program).await.unwrap();
+    let recipe = Recipe::healthy("1.1.0");
+    recipe.build(&reference_node(), &program).await.unwrap();
     let sound = fs::read(&program).unwrap();
     let (url, digest) = (origin.url("program"), Digest::of(&sound).to_string());
     let mut wrong = sound.clone();
@@ -193,7 +203,7 @@ async fn what_one_host_has_reaches_all_without_the_origin_and_past_a_member_with
     }
     origin.stop().await;
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &digest];
-    let rolled = typed(&cluster, "n1", &[&roll[..], &HASTE[..]].concat()).await;
+    let rolled = run_cli(&cluster, "n1", &[&roll[..], &FAST_ROLL_FLAGS[..]].concat()).await;
     assert!(rolled.status.success(), "{rolled:?}");
     let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
     assert!((0..3).all(|host| installed(host) == sound));

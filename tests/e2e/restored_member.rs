@@ -7,17 +7,17 @@ use std::process::Command;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::{Value, json};
 
 /// The entries of the data directory to back up. The files that the running supervisor uses are
 /// excluded.
-const MEMBER: [&str; 4] = ["raft", "ledger", "tls", "member.json"];
+const BACKED_UP_ENTRIES: [&str; 4] = ["raft", "ledger", "tls", "member.json"];
 
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
-    for name in MEMBER {
+    for name in BACKED_UP_ENTRIES {
         let _ = std::fs::remove_dir_all(to.join(name));
         let mut copied = Command::new("cp");
         copied.arg("-a").arg(from.join(name)).arg(to);
@@ -25,25 +25,25 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn said(host: &Host, words: &str) -> bool {
+fn log_contains(host: &Host, words: &str) -> bool {
     let log = std::fs::read_to_string(host.daemon_log()).unwrap();
     log.contains(words)
 }
 
 /// Creates a join token with this idempotency key, and returns the response.
-async fn written(cluster: &Cluster, key: &str) -> Value {
+async fn create_join_token(cluster: &Cluster, key: &str) -> Value {
     let (path, body) = ("/cluster/join-tokens", json!({}));
-    let written = cluster.api.post(path, &body, key, PATIENCE).await;
-    written.unwrap()
+    let create_join_token = cluster.api.post(path, &body, key, WAIT_TIMEOUT).await;
+    create_join_token.unwrap()
 }
 
 async fn voters(cluster: &Cluster) -> usize {
-    let seen = cluster.api.get("/cluster", PATIENCE).await.unwrap();
+    let seen = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
     seen["voters"].as_array().unwrap().len()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_from_last_nights_backup_takes_nothing_back_and_joins_anew() {
+async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let leader = cluster.leader().await.unwrap();
@@ -51,9 +51,9 @@ async fn a_member_from_last_nights_backup_takes_nothing_back_and_joins_anew() {
     let [second, restored] = <[String; 2]>::try_from(others.collect::<Vec<_>>()).unwrap();
     let life = || {
         observer
-            .record()
+            .observations()
             .running(&restored)
-            .map(|process| process.life)
+            .map(|process| process.instance)
     };
     let before = life();
     let data = cluster.host(&restored).unwrap().directory.join("updater");
@@ -63,26 +63,29 @@ async fn a_member_from_last_nights_backup_takes_nothing_back_and_joins_anew() {
     copy(&data, &backup);
     cluster.start_daemon(&restored).unwrap();
     cluster.host_mut(&second).unwrap().stop().await.unwrap();
-    let acknowledged = written(&cluster, "kept").await;
+    let acknowledged = create_join_token(&cluster, "kept").await;
     cluster.host_mut(&restored).unwrap().stop().await.unwrap();
     copy(&backup, &data);
     cluster.start_daemon(&restored).unwrap();
     let host = cluster.host(&restored).unwrap();
     wait_until(
-        PATIENCE,
+        WAIT_TIMEOUT,
         "the daemon logs the command to rejoin",
-        async || said(host, "aegis-updates cluster join --join-token-file"),
+        async || log_contains(host, "aegis-updates cluster join --join-token-file"),
     )
     .await;
     cluster.start_daemon(&second).unwrap();
-    assert_eq!(written(&cluster, "kept").await["id"], acknowledged["id"]);
-    assert_eq!(cluster.daemon_ended(), None);
+    assert_eq!(
+        create_join_token(&cluster, "kept").await["id"],
+        acknowledged["id"]
+    );
+    assert_eq!(cluster.unexpected_daemon_exit(), None);
 
-    stage::remove(&cluster, &restored).await;
+    stage::remove_member(&cluster, &restored).await;
     cluster.host_mut(&restored).unwrap().stop().await.unwrap();
     let host = cluster.host(&restored).unwrap();
     let file = host.directory.join("join-token");
-    let token = written(&cluster, "join-anew").await;
+    let token = create_join_token(&cluster, "join-anew").await;
     std::fs::write(&file, token["secret"].as_str().unwrap()).unwrap();
     let config = host.config_path();
     let arguments = [
@@ -96,7 +99,7 @@ async fn a_member_from_last_nights_backup_takes_nothing_back_and_joins_anew() {
     let joined = host.run(cluster.tools.command(), &arguments).await.unwrap();
     assert!(joined.status.success(), "{joined:?}");
     cluster.start_daemon(&restored).unwrap();
-    wait_until(PATIENCE, "it votes again", async || {
+    wait_until(WAIT_TIMEOUT, "it votes again", async || {
         voters(&cluster).await == 3
     })
     .await;

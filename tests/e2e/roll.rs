@@ -1,21 +1,21 @@
 //! Tests one roll under load, with the same checks as the demo.
 
 use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::verdict::judge;
+use aegis_updates_testbed::verdict::check_all;
 use aegis_updates_testbed::{acts, stage};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_roll_through_real_processes_fails_no_request() {
+async fn roll_under_load_fails_no_request() {
     let mut cluster = stage::cluster().await;
-    let played = acts::roll(&mut cluster, &Recipe::sound("1.1.0"))
+    let result = acts::roll(&mut cluster, &Recipe::healthy("1.1.0"))
         .await
         .unwrap();
     // Ignore the request rate and the observer's scan gaps, which depend on the machine's other
     // load.
-    let bad: Vec<_> = judge(&played.act)
+    let bad: Vec<_> = check_all(&result.result)
         .into_iter()
-        .filter(|verdict| !verdict.ok && !["load", "observer"].contains(&verdict.what))
+        .filter(|verdict| !verdict.ok && !["load", "observer"].contains(&verdict.name))
         .collect();
     assert!(bad.is_empty(), "{bad:#?}");
-    assert!(played.act.load.sent.len() > 1_000);
+    assert!(result.result.load.sent.len() > 1_000);
 }

@@ -13,22 +13,22 @@ use aegis_updates_testbed::journal::{Journal, Record};
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::record::Health;
 use aegis_updates_testbed::releases::{Recipe, Release};
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::{acts, stage};
 use serde_json::{Value, json};
 
 /// After a database has crashed twice, no other node is stopped for this long.
-const CALM: Duration = Duration::from_secs(60);
+const CRASH_COOLDOWN: Duration = Duration::from_secs(60);
 /// The time in which an operator could prevent an automatic rollback. These tests never do.
-const NOTICE: &str = "2s";
+const ROLLBACK_NOTICE: &str = "2s";
 pub const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
 /// The position of each node while the second one is being updated. Any of them may be the leader.
 #[derive(Debug, Clone)]
-pub struct Stand {
+pub struct NodeOrder {
     pub updated: String,
-    pub in_hand: String,
+    pub updating: String,
     /// The node whose update has not started.
     pub last: String,
 }
@@ -48,15 +48,15 @@ pub struct Roll {
 
 impl Roll {
     pub async fn begin(cluster: &Cluster) -> Self {
-        let published = cluster.publish(&Recipe::sound("1.1.0"), "1.1.0").await;
+        let published = cluster.publish(&Recipe::healthy("1.1.0"), "1.1.0").await;
         let (new, url) = published.unwrap();
-        let mut body = acts::body(cluster, &new, &url, OnNodeFailure::RollbackNode);
-        body["strategy"]["rollback_notice"] = json!(NOTICE);
+        let mut body = acts::plan_body(cluster, &new, &url, OnNodeFailure::RollbackNode);
+        body["strategy"]["rollback_notice"] = json!(ROLLBACK_NOTICE);
         let mut journal = Journal::new(cluster.api.clone());
-        journal.read_on().await.unwrap();
+        journal.fetch_new().await.unwrap();
         let begin = journal.records.len();
         let from_ms = cluster.tools.clock.now_ms();
-        let plan = cluster.api.begin_plan(&body, "create").await.unwrap();
+        let plan = cluster.api.start_plan(&body, "create").await.unwrap();
         Self {
             plan,
             body,
@@ -70,27 +70,27 @@ impl Roll {
     }
 
     pub async fn until(&mut self, what: &str, is: impl Fn(&Fact) -> bool) -> Record {
-        self.within(PATIENCE, what, is).await
+        self.within(WAIT_TIMEOUT, what, is).await
     }
 
     async fn within(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         what: &str,
         is: impl Fn(&Fact) -> bool,
     ) -> Record {
-        let found = stage::until(&mut self.journal, self.begin, patience, is).await;
+        let found = stage::wait_for_fact(&mut self.journal, self.begin, timeout, is).await;
         match found {
             Ok(record) => record,
             Err(last) => {
-                let summary = self.api.get("/summary", PATIENCE).await;
+                let summary = self.api.get("/summary", WAIT_TIMEOUT).await;
                 panic!("timed out waiting until {what}; summary: {summary:?}; last records:{last}")
             }
         }
     }
 
     /// Waits until the second node enters `step`.
-    pub async fn until_second_enters(&mut self, step: Step) -> Stand {
+    pub async fn until_second_enters(&mut self, step: Step) -> NodeOrder {
         let is = |fact: &Fact| matches!(fact, Fact::NodeStatus { to, .. } if to == "Updated");
         let updated = match self.until("the first node is Updated", is).await.fact {
             Fact::NodeStatus { node, .. } => node.to_string(),
@@ -99,23 +99,23 @@ impl Roll {
         let first = updated.clone();
         let enters = move |fact: &Fact| matches!(fact, Fact::StepEntered { node, step: at, .. } if node.as_str() != first && *at == step);
         let what = format!("the second node enters {step}");
-        let in_hand = match self.until(&what, enters).await.fact {
+        let updating = match self.until(&what, enters).await.fact {
             Fact::StepEntered { node, .. } => node.to_string(),
             other => panic!("another fact: {other:?}"),
         };
         let mut others = NAMES
             .into_iter()
-            .filter(|name| *name != updated && *name != in_hand);
+            .filter(|name| *name != updated && *name != updating);
         let last = others.next().unwrap().to_owned();
-        Stand {
+        NodeOrder {
             updated,
-            in_hand,
+            updating,
             last,
         }
     }
 
     /// Waits until the plan ends or pauses, and returns its status.
-    pub async fn end(&mut self) -> String {
+    pub async fn wait_for_end(&mut self) -> String {
         let plan = self.plan;
         let ends = move |fact: &Fact| match fact {
             Fact::PlanStatus { plan: of, to, .. } if *of == plan => {
@@ -123,7 +123,9 @@ impl Roll {
             }
             _ => false,
         };
-        let record = self.within(CALM + PATIENCE, "the plan ends", ends).await;
+        let record = self
+            .within(CRASH_COOLDOWN + WAIT_TIMEOUT, "the plan ends", ends)
+            .await;
         match record.fact {
             Fact::PlanStatus { to, .. } => to,
             other => panic!("another fact: {other:?}"),
@@ -131,7 +133,7 @@ impl Roll {
     }
 
     /// Returns the cause of each quorum loss that the journal records for this plan.
-    pub fn losses(&self) -> Vec<String> {
+    pub fn quorum_losses(&self) -> Vec<String> {
         let cause = |fact: &Fact| match fact {
             Fact::QuorumLost { plan, cause } if *plan == self.plan => Some(cause.clone()),
             _ => None,
@@ -148,15 +150,15 @@ impl Roll {
 
 /// Asserts that every database runs `release`, by both its executable's digest and its reported
 /// version.
-pub async fn all_run(cluster: &Cluster, observer: &Observer, release: &Release) {
-    stage::all_healthy(cluster, observer).await;
+pub async fn assert_all_run(cluster: &Cluster, observer: &Observer, release: &Release) {
+    stage::wait_all_healthy(cluster, observer).await;
     for name in cluster.names() {
-        let digest = wait_for(PATIENCE, "the executable is hashed", async || {
-            observer.record().running(&name)?.digest.clone()
+        let digest = wait_for(WAIT_TIMEOUT, "the executable is hashed", async || {
+            observer.observations().running(&name)?.digest.clone()
         })
         .await;
         assert_eq!(digest, release.sha256, "{name} runs another file");
-        let health = observer.record().health_at(&name, u64::MAX).cloned();
+        let health = observer.observations().health_at(&name, u64::MAX).cloned();
         let version = release.version.clone();
         assert_eq!(health, Some(Health::Healthy { version }), "{name}");
     }

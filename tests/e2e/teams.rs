@@ -10,12 +10,12 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, PATIENCE, told, typed};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::json;
 use tokio::process::Command;
 
-use crate::rolls::all_run;
+use crate::rolls::assert_all_run;
 
 /// Each scope rolls its own release, and at most one node of the whole cluster is out of service at
 /// a time.
@@ -23,36 +23,36 @@ use crate::rolls::all_run;
 async fn two_scopes_roll_at_once_and_share_the_budget() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    wait_until(PATIENCE, "the cluster is healthy", async || {
-        let summary = cluster.api.get("/summary", PATIENCE).await;
+    wait_until(WAIT_TIMEOUT, "the cluster is healthy", async || {
+        let summary = cluster.api.get("/summary", WAIT_TIMEOUT).await;
         summary.is_ok_and(|summary| summary["verdict"] == "ok")
     })
     .await;
     for (version, scope, nodes) in [("1.1.0", "payments", "n1"), ("1.2.0", "search", "n2,n3")] {
-        let published = cluster.publish(&Recipe::sound(version), version).await;
+        let published = cluster.publish(&Recipe::healthy(version), version).await;
         let (release, url) = published.unwrap();
-        told(&cluster, "n1", &["scope", "set", scope, "--nodes", nodes]).await;
+        run_cli_ok(&cluster, "n1", &["scope", "set", scope, "--nodes", nodes]).await;
         let roll = ["--yes", "roll", version, "--url", &url, "--detach"];
         let roll = [
             &roll[..],
             &["--sha256", &release.sha256, "--scope", scope],
-            &HASTE[..],
+            &FAST_ROLL_FLAGS[..],
         ];
-        told(&cluster, "n2", &roll.concat()).await;
+        run_cli_ok(&cluster, "n2", &roll.concat()).await;
     }
-    let live = cluster.api.get("/cluster", PATIENCE).await.unwrap();
+    let live = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
     assert_eq!(live["live_plans"], json!(["p-1", "p-2"]));
     let third = ["--yes", "roll", "1.2.0", "--nodes", "n1", "--detach"];
-    let refused = typed(&cluster, "n3", &third).await;
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(said.contains("plan p-1 is still active"), "{said}");
-    wait_until(2 * PATIENCE, "both are done", async || {
-        let now = cluster.api.get("/cluster", PATIENCE).await;
+    let refused = run_cli(&cluster, "n3", &third).await;
+    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(stderr.contains("plan p-1 is still active"), "{stderr}");
+    wait_until(2 * WAIT_TIMEOUT, "both are done", async || {
+        let now = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
         now.is_ok_and(|now| now["live_plans"] == json!([]))
     })
     .await;
     let mut journal = Journal::new(cluster.api.clone());
-    journal.read_on().await.unwrap();
+    journal.fetch_new().await.unwrap();
     let (mut out, mut most, mut done) = (0, 0, 0);
     for record in &journal.records {
         match &record.fact {
@@ -82,7 +82,7 @@ async fn shell(cluster: &Cluster, directory: &Path, line: &str) -> Output {
 }
 
 /// Returns the line of the backup guide that starts with this text.
-fn documented(beginning: &str) -> &'static str {
+fn documented_command(beginning: &str) -> &'static str {
     let mut lines = include_str!("../../docs/guides/backup-and-restore.md").lines();
     lines.find(|line| line.starts_with(beginning)).unwrap()
 }
@@ -96,7 +96,7 @@ async fn restore_through_age(lost: &Cluster, new: &Cluster) {
         assert!(done.status.success(), "{line}: {done:?}");
     };
     works(lost, "age-keygen -o key.txt; age-keygen -o other.txt").await;
-    let save = documented("aegis-updates cluster backup | age");
+    let save = documented_command("aegis-updates cluster backup | age");
     works(
         lost,
         &save.replace("age1YOURPUBLICKEY", "$(age-keygen -y key.txt)"),
@@ -106,7 +106,7 @@ async fn restore_through_age(lost: &Cluster, new: &Cluster) {
     let text = String::from_utf8_lossy(&archive);
     assert!(text.starts_with("age-encryption.org/") && !text.contains("search"));
     fs::write(place.join("cut.age"), &archive[..archive.len() - 1]).unwrap();
-    let restore = documented("age -d").replace("2026-12-22", "new");
+    let restore = documented_command("age -d").replace("2026-12-22", "new");
     for (good, bad) in [("key.txt", "other.txt"), ("new.age", "cut.age")] {
         let refused = shell(new, place, &restore.replace(good, bad)).await;
         assert_eq!(refused.status.code(), Some(2), "{bad}: {refused:?}");
@@ -116,15 +116,15 @@ async fn restore_through_age(lost: &Cluster, new: &Cluster) {
 
 /// Tokens and scopes survive the loss of all hosts through a cluster-state backup.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_takes_over_what_was_decided_in_the_one_that_was_lost() {
+async fn backup_restores_state_into_a_new_cluster() {
     let lost = stage::cluster().await;
-    let published = lost.publish(&Recipe::sound("1.1.0"), "server").await;
+    let published = lost.publish(&Recipe::healthy("1.1.0"), "server").await;
     let (release, url) = published.unwrap();
     let at = |name: &str| lost.hosts[0].directory.join(name).display().to_string();
-    let made = ["token", "create", "--role", "operator", "--id", "dora"];
-    fs::write(at("dora"), typed(&lost, "n1", &made).await.stdout).unwrap();
-    told(&lost, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
-    let backup = typed(&lost, "n2", &["cluster", "backup"]).await;
+    let created = ["token", "create", "--role", "operator", "--id", "dora"];
+    fs::write(at("dora"), run_cli(&lost, "n1", &created).await.stdout).unwrap();
+    run_cli_ok(&lost, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
+    let backup = run_cli(&lost, "n2", &["cluster", "backup"]).await;
     assert!(backup.status.success(), "{backup:?}");
     let text = String::from_utf8(backup.stdout).unwrap();
     fs::write(at("whole"), &text).unwrap();
@@ -138,7 +138,7 @@ async fn a_new_cluster_takes_over_what_was_decided_in_the_one_that_was_lost() {
     let observer = stage::observe(&new).await;
     let restore = async |name: &str| {
         let file = at(name);
-        typed(&new, "n3", &["--yes", "cluster", "restore", &file]).await
+        run_cli(&new, "n3", &["--yes", "cluster", "restore", &file]).await
     };
     let refused = restore("changed").await;
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
@@ -146,7 +146,7 @@ async fn a_new_cluster_takes_over_what_was_decided_in_the_one_that_was_lost() {
         restore_through_age(&lost, &new).await;
     } else {
         println!("skipped: the encrypted archive needs age");
-        told(&new, "n3", &["--yes", "cluster", "restore", &at("whole")]).await;
+        run_cli_ok(&new, "n3", &["--yes", "cluster", "restore", &at("whole")]).await;
     }
     let roll = ["--yes", "--token-file", &at("dora"), "roll", "1.1.0"].map(str::to_owned);
     let roll: Vec<&str> = roll.iter().map(String::as_str).collect();
@@ -158,15 +158,20 @@ async fn a_new_cluster_takes_over_what_was_decided_in_the_one_that_was_lost() {
         "--scope",
         "search",
     ];
-    told(&new, "n1", &[&roll[..], &from, &HASTE[..]].concat()).await;
-    let rest = ["--nodes", "n1,n3"];
-    told(
+    run_cli_ok(
         &new,
         "n1",
-        &[&roll[..], &from[..4], &rest, &HASTE[..]].concat(),
+        &[&roll[..], &from, &FAST_ROLL_FLAGS[..]].concat(),
     )
     .await;
-    all_run(&new, &observer, &release).await;
+    let rest = ["--nodes", "n1,n3"];
+    run_cli_ok(
+        &new,
+        "n1",
+        &[&roll[..], &from[..4], &rest, &FAST_ROLL_FLAGS[..]].concat(),
+    )
+    .await;
+    assert_all_run(&new, &observer, &release).await;
     // A second restore is rejected, because the new cluster now has its own history.
     let again = restore("whole").await;
     assert_eq!(again.status.code(), Some(3), "{again:?}");
@@ -175,25 +180,25 @@ async fn a_new_cluster_takes_over_what_was_decided_in_the_one_that_was_lost() {
 /// Two approvers sign an administrator's replacement, which needs no consent from that
 /// administrator and locks them out.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_administrator_is_replaced_who_objects() {
+async fn approvers_replace_an_administrator() {
     let cluster = stage::cluster().await;
     let at = |name: &str| cluster.hosts[0].directory.join(name).display().to_string();
     for person in ["anna", "ben"] {
-        told(&cluster, "n1", &["release", "keygen", &at(person)]).await;
+        run_cli_ok(&cluster, "n1", &["release", "keygen", &at(person)]).await;
         let key = format!("{}.pub", at(person));
         let create = [
             "token", "create", "--role", "approver", "--id", person, "--key", &key,
         ];
-        told(&cluster, "n1", &create).await;
+        run_cli_ok(&cluster, "n1", &create).await;
     }
     for person in ["mallory", "dora"] {
         let create = ["token", "create", "--role", "admin", "--id", person];
-        let made = typed(&cluster, "n1", &create).await;
-        fs::write(at(person), made.stdout).unwrap();
+        let created = run_cli(&cluster, "n1", &create).await;
+        fs::write(at(person), created.stdout).unwrap();
     }
     let as_mallory = ["--yes", "--token-file", &at("mallory")].map(str::to_owned);
     let as_mallory: Vec<&str> = as_mallory.iter().map(String::as_str).collect();
-    told(
+    run_cli_ok(
         &cluster,
         "n2",
         &[&as_mallory[..], &["token", "list"]].concat(),
@@ -211,7 +216,7 @@ async fn an_administrator_is_replaced_who_objects() {
             "--key",
             &at(person),
         ];
-        let signed = typed(&cluster, "n2", &sign).await;
+        let signed = run_cli(&cluster, "n2", &sign).await;
         signatures.push(String::from_utf8(signed.stdout).unwrap().trim().to_owned());
     }
     let replace = [
@@ -225,11 +230,11 @@ async fn an_administrator_is_replaced_who_objects() {
     let [one, other] = &signatures[..] else {
         panic!("two signed");
     };
-    let few = typed(&cluster, "n3", &[&replace[..], &[one]].concat()).await;
+    let few = run_cli(&cluster, "n3", &[&replace[..], &[one]].concat()).await;
     assert_eq!(few.status.code(), Some(4), "{few:?}");
     let both = [&replace[..], &[one, "--signature", other]].concat();
-    told(&cluster, "n3", &both).await;
-    let refused = typed(
+    run_cli_ok(&cluster, "n3", &both).await;
+    let refused = run_cli(
         &cluster,
         "n2",
         &[&as_mallory[..], &["token", "list"]].concat(),
@@ -237,6 +242,6 @@ async fn an_administrator_is_replaced_who_objects() {
     .await;
     assert_eq!(refused.status.code(), Some(4), "{refused:?}");
     let revenge = [&as_mallory[..], &["token", "revoke", "dora"]].concat();
-    let refused = typed(&cluster, "n1", &revenge).await;
+    let refused = run_cli(&cluster, "n1", &revenge).await;
     assert_eq!(refused.status.code(), Some(4), "{refused:?}");
 }

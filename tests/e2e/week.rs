@@ -8,34 +8,34 @@ use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::front::Front as _;
+use aegis_updates_testbed::front::LoadBalancer as _;
 use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::load::{self, Load, Outcome};
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::scene::{CONNECTIONS, RATE_PER_S};
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, PATIENCE, kill, typed};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, kill, run_cli};
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::Value;
 
-use crate::maintenance::{database, restart};
+use crate::maintenance::{database_process, restart};
 use crate::monitored::Prometheus;
 use crate::rolls::NAMES;
-use crate::signed::{summary, trusts, versions};
-use crate::workshop::Workshop;
+use crate::signed::{summary, trust_repository, versions};
+use crate::workshop::SignedRepository;
 
 /// The interval of HAProxy's agent checks. Well within the drain grace period.
-const AGENT_EVERY: Millis = Millis(250);
+const AGENT_CHECK_INTERVAL: Millis = Millis(250);
 /// Time for an update with the default waits, plus up to a minute until its window opens.
-const NIGHT: Duration = Duration::from_secs(600);
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(600);
 const MINUTE_MS: u64 = 60_000;
 
 const DONE: i32 = 0;
 const REFUSED: i32 = 3;
-const TAKEN_BACK: i32 = 11;
-const WAITS_FOR_YOU: i32 = 13;
+const ROLLED_BACK: i32 = 11;
+const NEEDS_OPERATOR: i32 = 13;
 
 const MESSAGES: [&str; 15] = [
     "the drain of n2 (p-1) started",
@@ -57,10 +57,10 @@ const MESSAGES: [&str; 15] = [
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a week takes five minutes, and needs HAProxy and Prometheus: cargo xtask nets week"]
-async fn a_week_costs_no_request() {
+async fn week_of_operations_fails_no_request() {
     let mut cluster = stage::cluster().await;
     let prometheus = Prometheus::start(&cluster).expect("Prometheus is installed");
-    failed_orders(&cluster, 0);
+    set_failed_orders(&cluster, 0);
     let messages = cluster.directory().join("messages");
     let host = format!(
         "[checks.orders]\nprometheus = \"http://{}\"\nquery = \"orders_failed\"\nmost = 0\n\n[notify]\n\
@@ -70,10 +70,10 @@ async fn a_week_costs_no_request() {
     );
     stage::configure(&mut cluster, "[notify]\ncommand = []", |_| host.clone()).await;
     let observer = stage::observe(&cluster).await;
-    let front = Haproxy::start(&cluster, AGENT_EVERY).expect("HAProxy is installed");
+    let front = Haproxy::start(&cluster, AGENT_CHECK_INTERVAL).expect("HAProxy is installed");
     let all = async || front.in_rotation().len() == NAMES.len();
-    wait_until(PATIENCE, "every database is in rotation", all).await;
-    let plan = load::Plan {
+    wait_until(WAIT_TIMEOUT, "every database is in rotation", all).await;
+    let plan = load::LoadConfig {
         balancer: front.address(),
         connections: CONNECTIONS,
         rate_per_s: RATE_PER_S,
@@ -82,16 +82,16 @@ async fn a_week_costs_no_request() {
     };
     let load = Load::start(&plan, cluster.tools.clock);
 
-    held_for_an_incident(&cluster).await;
-    a_kernel_update(&mut cluster, &observer).await;
-    a_canary_fails_and_another_passes(&cluster).await;
-    a_bad_release_at_night(&cluster).await;
-    new_arguments(&cluster).await;
+    hold_during_incident(&cluster).await;
+    drain_and_reboot(&mut cluster, &observer).await;
+    roll_bad_then_good_canary(&cluster).await;
+    roll_crashing_release(&cluster).await;
+    restart_with_new_settings(&cluster).await;
     daemons_restart_host_by_host(&mut cluster).await;
-    a_window_opens(&cluster).await;
+    roll_in_update_window(&cluster).await;
 
     let log = load.finish().await;
-    let failed = |sent: &&load::Sent| matches!(sent.outcome, Outcome::Failed { .. });
+    let failed = |sent: &&load::RequestRecord| matches!(sent.outcome, Outcome::Failed { .. });
     let failed: Vec<String> = log
         .sent
         .iter()
@@ -99,8 +99,8 @@ async fn a_week_costs_no_request() {
         .map(ToString::to_string)
         .collect();
     let week = ["journal", "list", "--since", "7d", "--overview"];
-    let journal = says(&cluster, DONE, &week).await;
-    let texts = wait_for(PATIENCE, "the last notification arrives", async || {
+    let journal = run_expecting(&cluster, DONE, &week).await;
+    let texts = wait_for(WAIT_TIMEOUT, "the last notification arrives", async || {
         let texts = texts(&messages);
         texts
             .last()?
@@ -126,39 +126,45 @@ fn texts(messages: &Path) -> Vec<String> {
 }
 
 /// Runs the CLI on n1, prints the command and its output, and asserts the exit code.
-async fn says(cluster: &Cluster, code: i32, words: &[&str]) -> String {
-    let done = typed(cluster, "n1", words).await;
-    let said = [done.stderr, done.stdout].map(|said| String::from_utf8_lossy(&said).into_owned());
-    let said = said.join("\n");
-    println!("$ aegis-updates {}\n{said}", words.join(" "));
-    assert_eq!(done.status.code(), Some(code), "{words:?}: {said}");
-    said
+async fn run_expecting(cluster: &Cluster, code: i32, words: &[&str]) -> String {
+    let done = run_cli(cluster, "n1", words).await;
+    let output =
+        [done.stderr, done.stdout].map(|output| String::from_utf8_lossy(&output).into_owned());
+    let output = output.join("\n");
+    println!("$ aegis-updates {}\n{output}", words.join(" "));
+    assert_eq!(done.status.code(), Some(code), "{words:?}: {output}");
+    output
 }
 
 /// Sets the metric that the `orders` check queries from Prometheus.
-fn failed_orders(cluster: &Cluster, count: u32) {
+fn set_failed_orders(cluster: &Cluster, count: u32) {
     let numbers = cluster.origin.as_ref().unwrap().path("numbers");
     fs::write(numbers, format!("orders_failed {count}\n")).unwrap();
 }
 
 async fn roll(cluster: &Cluster, code: i32, recipe: Recipe, flags: &[&str]) -> String {
     let (origin, version) = (cluster.origin.as_ref().unwrap(), &recipe.version);
-    let release = recipe.mint(&reference_node(), &origin.path(version)).await;
+    let release = recipe.build(&reference_node(), &origin.path(version)).await;
     let (url, sha256) = (origin.url(version), release.unwrap().sha256);
     let roll = ["--yes", "roll", version, "--url", &url, "--sha256", &sha256];
-    says(cluster, code, &[&roll[..], flags, &HASTE].concat()).await
+    run_expecting(
+        cluster,
+        code,
+        &[&roll[..], flags, &FAST_ROLL_FLAGS].concat(),
+    )
+    .await
 }
 
-async fn runs(cluster: &Cluster, version: &str) {
+async fn wait_for_version(cluster: &Cluster, version: &str) {
     let what = format!("every node runs {version}, and nothing is on its way");
-    wait_until(NIGHT, &what, async || {
+    wait_until(UPDATE_TIMEOUT, &what, async || {
         let summary = summary(cluster).await;
         summary["progress"].is_null() && versions(&summary) == [version; 3]
     })
     .await;
 }
 
-async fn held_for_an_incident(cluster: &Cluster) {
+async fn hold_during_incident(cluster: &Cluster) {
     let hold = [
         "cluster",
         "hold",
@@ -167,76 +173,77 @@ async fn held_for_an_incident(cluster: &Cluster) {
         "--reason",
         "incident 4711",
     ];
-    says(cluster, DONE, &hold).await;
-    let refused = roll(cluster, REFUSED, Recipe::sound("1.1.0"), &[]).await;
+    run_expecting(cluster, DONE, &hold).await;
+    let refused = roll(cluster, REFUSED, Recipe::healthy("1.1.0"), &[]).await;
     assert!(refused.contains("incident 4711"), "{refused}");
-    says(cluster, DONE, &["cluster", "release-hold"]).await;
+    run_expecting(cluster, DONE, &["cluster", "release-hold"]).await;
 }
 
-async fn a_kernel_update(cluster: &mut Cluster, observer: &Observer) {
+async fn drain_and_reboot(cluster: &mut Cluster, observer: &Observer) {
     let drain = ["--yes", "--reason", "a new kernel", "node", "drain", "n2"];
-    says(cluster, DONE, &[&drain[..], &HASTE].concat()).await;
-    let (before, _) = database(cluster, "n2").unwrap();
+    run_expecting(cluster, DONE, &[&drain[..], &FAST_ROLL_FLAGS].concat()).await;
+    let (before, _) = database_process(cluster, "n2").unwrap();
     cluster.host_mut("n2").unwrap().kill().await.unwrap();
     kill(before);
     cluster.start_daemon("n2").unwrap();
-    wait_for(PATIENCE, "its database runs again", async || {
-        let (now, _) = database(cluster, "n2")?;
+    wait_for(WAIT_TIMEOUT, "its database runs again", async || {
+        let (now, _) = database_process(cluster, "n2")?;
         (now != before).then_some(())
     })
     .await;
-    stage::all_healthy(cluster, observer).await;
-    says(cluster, DONE, &["node", "undrain", "n2"]).await;
+    stage::wait_all_healthy(cluster, observer).await;
+    run_expecting(cluster, DONE, &["node", "undrain", "n2"]).await;
 }
 
-async fn a_canary_fails_and_another_passes(cluster: &Cluster) {
-    failed_orders(cluster, 7);
+async fn roll_bad_then_good_canary(cluster: &Cluster) {
+    set_failed_orders(cluster, 7);
     let canary = ["--canary", "1", "--health-grace", "3s"];
-    let said = roll(cluster, TAKEN_BACK, Recipe::sound("1.1.0"), &canary).await;
-    assert!(said.contains("orders"), "{said}");
-    failed_orders(cluster, 0);
-    runs(cluster, "1.0.0").await;
+    let output = roll(cluster, ROLLED_BACK, Recipe::healthy("1.1.0"), &canary).await;
+    assert!(output.contains("orders"), "{output}");
+    set_failed_orders(cluster, 0);
+    wait_for_version(cluster, "1.0.0").await;
 
-    roll(cluster, WAITS_FOR_YOU, Recipe::sound("1.2.0"), &canary).await;
-    let plans = says(cluster, DONE, &["plan", "-o", "name"]).await;
+    roll(cluster, NEEDS_OPERATOR, Recipe::healthy("1.2.0"), &canary).await;
+    let plans = run_expecting(cluster, DONE, &["plan", "-o", "name"]).await;
     let newest = plans.split_whitespace().next().unwrap();
-    says(cluster, DONE, &["plan", "resume", newest]).await;
-    runs(cluster, "1.2.0").await;
+    run_expecting(cluster, DONE, &["plan", "resume", newest]).await;
+    wait_for_version(cluster, "1.2.0").await;
 }
 
-async fn a_bad_release_at_night(cluster: &Cluster) {
+async fn roll_crashing_release(cluster: &Cluster) {
     let bad = Recipe::faulty("1.3.0", "crash-at-start");
-    roll(cluster, TAKEN_BACK, bad, &[]).await;
-    runs(cluster, "1.2.0").await;
+    roll(cluster, ROLLED_BACK, bad, &[]).await;
+    wait_for_version(cluster, "1.2.0").await;
 }
 
-async fn new_arguments(cluster: &Cluster) {
+async fn restart_with_new_settings(cluster: &Cluster) {
     let begin = "[database.environment]\n";
     let named = |text: &str| text.replace(begin, &format!("{begin}SETTING = \"new\"\n"));
     let done = restart(cluster, named).await;
     assert!(done.status.success(), "{done:?}");
     for name in NAMES {
-        let (_, started_with) = database(cluster, name).unwrap();
+        let (_, started_with) = database_process(cluster, name).unwrap();
         assert!(started_with.contains("SETTING=new"), "{started_with}");
     }
 }
 
 /// Restarts the daemons as a package upgrade does. `two_builds` covers a change of build.
 async fn daemons_restart_host_by_host(cluster: &mut Cluster) {
-    let databases = |cluster: &Cluster| NAMES.map(|name| database(cluster, name).unwrap().0);
+    let databases =
+        |cluster: &Cluster| NAMES.map(|name| database_process(cluster, name).unwrap().0);
     let before = databases(cluster);
     for name in NAMES {
-        says(cluster, DONE, &["cluster", "can-stop", name, "--wait"]).await;
+        run_expecting(cluster, DONE, &["cluster", "can-stop", name, "--wait"]).await;
         cluster.host_mut(name).unwrap().stop().await.unwrap();
         cluster.start_daemon(name).unwrap();
-        cluster.answers(name).await.unwrap();
+        cluster.wait_for_api(name).await.unwrap();
     }
     assert_eq!(databases(cluster), before);
 }
 
-async fn a_window_opens(cluster: &Cluster) {
-    let workshop = Workshop::new(cluster, "releases").await;
-    workshop.sign("1.4.0").await;
+async fn roll_in_update_window(cluster: &Cluster) {
+    let signer = SignedRepository::new(cluster, "releases").await;
+    signer.sign("1.4.0").await;
     let now_ms = cluster.tools.clock.now_ms();
     let opens_ms = (now_ms / MINUTE_MS + 1) * MINUTE_MS;
     let at = |ms: u64| {
@@ -244,19 +251,21 @@ async fn a_window_opens(cluster: &Cluster) {
         format!("{:02}:{:02}", minute / 60, minute % 60)
     };
     let window = format!("daily {}-{}", at(opens_ms), at(opens_ms + 180 * MINUTE_MS));
-    let trusted = trusts(cluster, "n1", &workshop.root(), "releases").await;
+    let trusted = trust_repository(cluster, "n1", &signer.root(), "releases").await;
     assert!(trusted.status.success(), "{trusted:?}");
-    says(
+    run_expecting(
         cluster,
         DONE,
         &["--yes", "policy", "set", "--window", &window],
     )
     .await;
-    wait_until(NIGHT, "the roll starts automatically", async || {
-        !summary(cluster).await["progress"].is_null()
-    })
+    wait_until(
+        UPDATE_TIMEOUT,
+        "the roll starts automatically",
+        async || !summary(cluster).await["progress"].is_null(),
+    )
     .await;
     let began_ms = cluster.tools.clock.now_ms();
     assert!(began_ms >= opens_ms, "{began_ms} is before {opens_ms}");
-    runs(cluster, "1.4.0").await;
+    wait_for_version(cluster, "1.4.0").await;
 }

@@ -5,31 +5,33 @@ use std::path::PathBuf;
 
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::stage::told;
+use aegis_updates_testbed::stage::run_cli_ok;
 use aegis_updates_testbed::support::release::reference_node;
 
 /// A release repository that the origin serves, and its signing keys.
-pub struct Workshop<'a> {
+pub struct SignedRepository<'a> {
     cluster: &'a Cluster,
     directory: PathBuf,
 }
 
-impl<'a> Workshop<'a> {
+impl<'a> SignedRepository<'a> {
     pub async fn new(cluster: &'a Cluster, name: &str) -> Self {
         let directory = cluster.origin.as_ref().unwrap().path(name);
-        let workshop = Self { cluster, directory };
+        let repository = Self { cluster, directory };
         for key in ["root", "key"] {
-            workshop.make(&["keygen", &workshop.key(key)]).await;
+            repository
+                .run_release_command(&["keygen", &repository.key(key)])
+                .await;
         }
-        let (root, key) = (workshop.key("root"), workshop.key("key"));
-        let at = workshop.at();
-        workshop
-            .make(&["init", &at, "--root-key", &root, "--key", &key])
+        let (root, key) = (repository.key("root"), repository.key("key"));
+        let at = repository.path();
+        repository
+            .run_release_command(&["init", &at, "--root-key", &root, "--key", &key])
             .await;
-        workshop
+        repository
     }
 
-    fn at(&self) -> String {
+    fn path(&self) -> String {
         self.directory.display().to_string()
     }
 
@@ -41,33 +43,33 @@ impl<'a> Workshop<'a> {
         host.join(format!("{of}.{name}")).display().to_string()
     }
 
-    async fn make(&self, verb: &[&str]) {
-        told(self.cluster, "n1", &[&["release"], verb].concat()).await;
+    async fn run_release_command(&self, arguments: &[&str]) {
+        run_cli_ok(self.cluster, "n1", &[&["release"], arguments].concat()).await;
     }
 
     pub async fn sign(&self, version: &str) -> PathBuf {
         self.sign_with(version, &[]).await
     }
 
-    pub async fn sign_with(&self, version: &str, said: &[&str]) -> PathBuf {
-        let minted = self.cluster.hosts[0].directory.join(version);
-        let recipe = Recipe::sound(version);
-        recipe.mint(&reference_node(), &minted).await.unwrap();
-        let (at, key) = (self.at(), self.key("key"));
-        let file = minted.display().to_string();
+    pub async fn sign_with(&self, version: &str, flags: &[&str]) -> PathBuf {
+        let binary = self.cluster.hosts[0].directory.join(version);
+        let recipe = Recipe::healthy(version);
+        recipe.build(&reference_node(), &binary).await.unwrap();
+        let (at, key) = (self.path(), self.key("key"));
+        let file = binary.display().to_string();
         let add = ["add", &at, &file, "--version", version, "--key", &key];
-        self.make(&[&add, said].concat()).await;
-        minted
+        self.run_release_command(&[&add, flags].concat()).await;
+        binary
     }
 
     pub async fn revoke(&self, version: &str) {
-        let (at, key) = (self.at(), self.key("key"));
+        let (at, key) = (self.path(), self.key("key"));
         let why = ["--reason", "it loses writes"];
-        self.make(&[&["revoke", &at, version, "--key", &key], &why[..]].concat())
+        self.run_release_command(&[&["revoke", &at, version, "--key", &key], &why[..]].concat())
             .await;
     }
 
     pub fn root(&self) -> String {
-        format!("{}/metadata/1.root.json", self.at())
+        format!("{}/metadata/1.root.json", self.path())
     }
 }

@@ -6,7 +6,7 @@ use aegis_updates_core::state_machine::apply::{apply, apply_first_of_term, apply
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::{Position, Submission};
 use aegis_updates_testbed::simulation::random::Random;
-use aegis_updates_testbed::simulation::setting::Setting;
+use aegis_updates_testbed::simulation::setting::WorldConfig;
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::world::log::Payload;
 
@@ -19,15 +19,15 @@ const PER_KIND: usize = 12;
 const LEDGERS_EVERY_MS: u64 = 2_000;
 
 /// A log entry, with the state just before it was applied.
-pub struct Moment {
+pub struct EntrySample {
     pub state: State,
     pub position: Position,
     pub submission: Submission,
 }
 
 /// Replays the log of each simulation seed and collects a sample of its entries.
-pub fn moments() -> Vec<Moment> {
-    let mut moments = Vec::new();
+pub fn entry_samples() -> Vec<EntrySample> {
+    let mut entry_samples = Vec::new();
     for seed in SEEDS {
         let mut world = world(seed);
         world.run();
@@ -46,10 +46,10 @@ pub fn moments() -> Vec<Moment> {
                 }
                 Payload::Submission(submission) => {
                     let kind = submission.command.name();
-                    let met = seen.entry(kind).or_default();
-                    if *met < PER_KIND {
-                        *met += 1;
-                        moments.push(Moment {
+                    let count = seen.entry(kind).or_default();
+                    if *count < PER_KIND {
+                        *count += 1;
+                        entry_samples.push(EntrySample {
                             state: state.clone(),
                             position,
                             submission: (**submission).clone(),
@@ -60,7 +60,7 @@ pub fn moments() -> Vec<Moment> {
             }
         }
     }
-    moments
+    entry_samples
 }
 
 /// Collects the distinct ledgers that simulated hosts had on disk while they had work recorded.
@@ -84,7 +84,7 @@ pub fn ledgers() -> Vec<Ledger> {
 
 fn world(seed: u64) -> World {
     let mut random = Random::new(seed);
-    let setting = Setting::draw(&mut random.split());
+    let setting = WorldConfig::generate(&mut random.split());
     let mut world = World::new(random.next(), setting, false);
     world.form();
     world

@@ -15,9 +15,9 @@ mod shape;
 mod targets;
 
 /// Reads a number from an environment variable, with a default.
-fn number(variable: &str, otherwise: u64) -> u64 {
+fn env_number(variable: &str, default: u64) -> u64 {
     std::env::var(variable)
         .ok()
         .and_then(|text| text.parse().ok())
-        .unwrap_or(otherwise)
+        .unwrap_or(default)
 }

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use aegis_updates_testbed::simulation::random::Random;
 
 /// How often each kind of mutation was applied, for the statistics of a run.
-pub type Kinds = BTreeMap<&'static str, u64>;
+pub type MutationCounts = BTreeMap<&'static str, u64>;
 
 /// Byte sequences that often break decoders: maximal MessagePack lengths, boundary numbers and
 /// awkward JSON tokens.
-const BOMBS: [&[u8]; 14] = [
+const EDGE_CASES: [&[u8]; 14] = [
     &[0xdd, 0xff, 0xff, 0xff, 0xff],
     &[0xdf, 0xff, 0xff, 0xff, 0xff],
     &[0xdb, 0xff, 0xff, 0xff, 0xff],
@@ -33,16 +33,21 @@ const NESTS: [&[u8]; 5] = [&[0x91], &[0x81, 0xa1, b'a'], b"[", b"{\"a\":", b"a."
 
 /// Returns a copy of `original` with one to four mutations. `others` supplies the bytes for
 /// splices.
-pub fn bytes(random: &mut Random, of: &[u8], others: &[Vec<u8>], kinds: &mut Kinds) -> Vec<u8> {
-    let mut bytes = of.to_vec();
+pub fn bytes(
+    random: &mut Random,
+    original: &[u8],
+    others: &[Vec<u8>],
+    kinds: &mut MutationCounts,
+) -> Vec<u8> {
+    let mut bytes = original.to_vec();
     for _ in 0..random.between(1, 4) {
-        let kind = once(random, &mut bytes, others);
+        let kind = mutate_once(random, &mut bytes, others);
         *kinds.entry(kind).or_default() += 1;
     }
     bytes
 }
 
-fn once(random: &mut Random, bytes: &mut Vec<u8>, others: &[Vec<u8>]) -> &'static str {
+fn mutate_once(random: &mut Random, bytes: &mut Vec<u8>, others: &[Vec<u8>]) -> &'static str {
     let length = bytes.len() as u64;
     let at = random.between(0, length) as usize;
     let end = at + random.between(0, (length - at as u64).min(16)) as usize;
@@ -82,8 +87,8 @@ fn once(random: &mut Random, bytes: &mut Vec<u8>, others: &[Vec<u8>]) -> &'stati
             "nest"
         }
         _ => {
-            let bomb = random.pick(&BOMBS).copied().unwrap_or_default();
-            bytes.splice(at..end, bomb.iter().copied());
+            let edge_case = random.pick(&EDGE_CASES).copied().unwrap_or_default();
+            bytes.splice(at..end, edge_case.iter().copied());
             "bomb"
         }
     }

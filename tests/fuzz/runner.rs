@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use aegis_updates_testbed::simulation::random::Random;
 use serde_json::Value;
 
-use crate::mutate::{self, Kinds};
-use crate::number;
-use crate::shape::Pool;
+use crate::env_number;
+use crate::mutate::{self, MutationCounts};
+use crate::shape::ValuePool;
 
 /// The time limit for one input. It is far above the normal time, even on a busy machine.
 const TIME_MAX: Duration = Duration::from_secs(10);
@@ -25,18 +25,18 @@ const SHOWN_MAX: usize = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     /// The input could not be decoded.
-    Unread,
+    Undecodable,
     /// The input was decoded and then rejected.
-    Refused,
+    Rejected,
     Accepted,
 }
 
 /// Checks one input, and returns `Err` with a description of any violation. The first argument is
 /// the index of the seed that the input was derived from.
-pub type Judge<'a> = dyn Fn(usize, &[u8]) -> Result<Verdict, String> + 'a;
+pub type CheckFn<'a> = dyn Fn(usize, &[u8]) -> Result<Verdict, String> + 'a;
 
 /// Converts inputs to and from JSON values, so that single fields can be mutated.
-pub struct Shape<'a> {
+pub struct JsonCodec<'a> {
     pub read: &'a dyn Fn(&[u8]) -> Option<Value>,
     pub write: &'a dyn Fn(Value) -> Option<Vec<u8>>,
 }
@@ -46,58 +46,69 @@ pub struct Target<'a> {
     /// The name of the test, which is printed in the command that reproduces a violation.
     pub name: &'static str,
     pub seeds: Vec<Vec<u8>>,
-    pub shape: Option<Shape<'a>>,
+    pub codec: Option<JsonCodec<'a>>,
     /// The default number of mutated inputs, as used in CI.
     pub inputs: u64,
-    pub judge: &'a Judge<'a>,
+    pub check: &'a CheckFn<'a>,
 }
 
 #[derive(Default)]
-struct Met {
+struct RunStats {
     runs: u64,
-    kinds: Kinds,
+    kinds: MutationCounts,
     verdicts: BTreeMap<Verdict, u64>,
     longest: Duration,
-    wrong: Vec<String>,
+    violations: Vec<String>,
 }
 
 impl Target<'_> {
     /// Runs the target and panics on any violation. A full run also fails unless some mutations
     /// decode and some do not.
     pub fn run(&self) {
-        let began = now();
-        let mut met = Met::default();
+        let started = now();
+        let mut stats = RunStats::default();
         for (base, seed) in self.seeds.iter().enumerate() {
             let label = format!("seed value {base}");
-            let verdict = self.put(&mut met, &label, base, seed);
-            if verdict == Some(Verdict::Unread) {
-                met.wrong
+            let verdict = self.check_input(&mut stats, &label, base, seed);
+            if verdict == Some(Verdict::Undecodable) {
+                stats
+                    .violations
                     .push(format!("{label} is valid, but cannot be decoded"));
             }
         }
         let pool = self.pool();
-        let (from, inputs) = (number("FROM", 0), number("SEEDS", self.inputs));
-        let hours = number("HOURS", 0);
+        let (from, inputs) = (env_number("FROM", 0), env_number("SEEDS", self.inputs));
+        let hours = env_number("HOURS", 0);
         let end = Duration::from_secs(hours * 3_600);
         let mut input = from;
-        while (input - from < inputs || began.elapsed() < end) && met.wrong.len() < SHOWN_MAX {
-            let (base, bytes) = self.input(input, &pool, &mut met.kinds);
+        while (input - from < inputs || started.elapsed() < end)
+            && stats.violations.len() < SHOWN_MAX
+        {
+            let (base, bytes) = self.input(input, &pool, &mut stats.kinds);
             let label = format!(
                 "again: FROM={input} SEEDS=1 cargo nextest run --features testing --test fuzz {}",
                 self.name
             );
-            self.put(&mut met, &label, base, &bytes);
+            self.check_input(&mut stats, &label, base, &bytes);
             input += 1;
         }
         let memory = peak_memory_kb();
-        self.print(&met, began.elapsed(), memory);
-        assert!(met.wrong.is_empty(), "{}", met.wrong.join("\n\n"));
+        self.print(&stats, started.elapsed(), memory);
+        assert!(
+            stats.violations.is_empty(),
+            "{}",
+            stats.violations.join("\n\n")
+        );
         assert!(memory < MEMORY_MAX_KB, "peak memory was {memory} kB");
-        let unread = met.verdicts.get(&Verdict::Unread).copied().unwrap_or(0);
+        let undecodable = stats
+            .verdicts
+            .get(&Verdict::Undecodable)
+            .copied()
+            .unwrap_or(0);
         if inputs >= self.inputs {
-            assert!(unread > 0, "no mutation failed to decode");
+            assert!(undecodable > 0, "no mutation failed to decode");
             assert!(
-                met.runs - unread > self.seeds.len() as u64,
+                stats.runs - undecodable > self.seeds.len() as u64,
                 "no mutation could be decoded"
             );
         }
@@ -105,7 +116,7 @@ impl Target<'_> {
 
     /// Generates the input with this number deterministically. Returns the index of its seed and
     /// its bytes.
-    fn input(&self, number: u64, pool: &Pool, kinds: &mut Kinds) -> (usize, Vec<u8>) {
+    fn input(&self, number: u64, pool: &ValuePool, kinds: &mut MutationCounts) -> (usize, Vec<u8>) {
         let mut random = Random::new(number);
         let base = random.between(0, self.seeds.len() as u64 - 1) as usize;
         let mut of = &self.seeds[base];
@@ -113,12 +124,12 @@ impl Target<'_> {
             // Mutate a different seed, so that the input does not match the context of `base`.
             of = random.pick(&self.seeds).unwrap_or(of);
         }
-        if let Some(shape) = &self.shape
+        if let Some(codec) = &self.codec
             && random.percent(70)
-            && let Some(mut value) = (shape.read)(of)
+            && let Some(mut value) = (codec.read)(of)
         {
-            pool.change(&mut random, &mut value);
-            if let Some(bytes) = (shape.write)(value) {
+            pool.mutate(&mut random, &mut value);
+            if let Some(bytes) = (codec.write)(value) {
                 *kinds.entry("part").or_default() += 1;
                 return (base, bytes);
             }
@@ -126,34 +137,40 @@ impl Target<'_> {
         (base, mutate::bytes(&mut random, of, &self.seeds, kinds))
     }
 
-    fn pool(&self) -> Pool {
-        let Some(shape) = &self.shape else {
-            return Pool::default();
+    fn pool(&self) -> ValuePool {
+        let Some(codec) = &self.codec else {
+            return ValuePool::default();
         };
-        Pool::of(self.seeds.iter().filter_map(|seed| (shape.read)(seed)))
+        ValuePool::of(self.seeds.iter().filter_map(|seed| (codec.read)(seed)))
     }
 
     /// Checks one input and records the result. A panic or a timeout counts as a violation.
-    fn put(&self, met: &mut Met, label: &str, base: usize, bytes: &[u8]) -> Option<Verdict> {
-        let began = now();
-        let judged = catch_unwind(AssertUnwindSafe(|| (self.judge)(base, bytes)));
-        let took = began.elapsed();
-        met.runs += 1;
-        met.longest = met.longest.max(took);
-        let judged = judged.unwrap_or_else(|_| Err("panicked, see above".to_owned()));
-        let judged = match judged {
+    fn check_input(
+        &self,
+        stats: &mut RunStats,
+        label: &str,
+        base: usize,
+        bytes: &[u8],
+    ) -> Option<Verdict> {
+        let started = now();
+        let result = catch_unwind(AssertUnwindSafe(|| (self.check)(base, bytes)));
+        let took = started.elapsed();
+        stats.runs += 1;
+        stats.longest = stats.longest.max(took);
+        let result = result.unwrap_or_else(|_| Err("panicked, see above".to_owned()));
+        let result = match result {
             Ok(_) if took > TIME_MAX => Err(format!("took {took:?}")),
-            judged => judged,
+            result => result,
         };
-        match judged {
+        match result {
             Ok(verdict) => {
-                *met.verdicts.entry(verdict).or_default() += 1;
+                *stats.verdicts.entry(verdict).or_default() += 1;
                 Some(verdict)
             }
             Err(why) => {
                 let shown = &bytes[..bytes.len().min(2_000)];
                 let text = String::from_utf8_lossy(shown);
-                met.wrong.push(format!(
+                stats.violations.push(format!(
                     "{}, from seed value {base}: {why}\n{label}\n{text:?}\n{}",
                     self.name,
                     hex::encode(shown)
@@ -163,25 +180,25 @@ impl Target<'_> {
         }
     }
 
-    fn print(&self, met: &Met, took: Duration, memory_kb: u64) {
-        let faults: Vec<String> = met
+    fn print(&self, stats: &RunStats, took: Duration, memory_kb: u64) {
+        let faults: Vec<String> = stats
             .kinds
             .iter()
             .map(|(kind, count)| format!("{kind}={count}"))
             .collect();
-        let of = |verdict| met.verdicts.get(&verdict).copied().unwrap_or(0);
+        let of = |verdict| stats.verdicts.get(&verdict).copied().unwrap_or(0);
         println!(
             "net fuzz: runs={} violations={} seconds={} faults: {} covered: {} unread={} refused={} accepted={} \
              longest={}ms memory={}MB",
-            met.runs,
-            met.wrong.len(),
+            stats.runs,
+            stats.violations.len(),
             took.as_secs(),
             faults.join(" "),
             self.name,
-            of(Verdict::Unread),
-            of(Verdict::Refused),
+            of(Verdict::Undecodable),
+            of(Verdict::Rejected),
             of(Verdict::Accepted),
-            met.longest.as_millis(),
+            stats.longest.as_millis(),
             memory_kb >> 10,
         );
     }

@@ -11,30 +11,30 @@ use serde_json::{Map, Value, json};
 
 /// The values that occur under each object key anywhere in the corpus.
 #[derive(Default)]
-pub struct Pool(BTreeMap<String, Vec<Value>>);
+pub struct ValuePool(BTreeMap<String, Vec<Value>>);
 
 /// The maximum number of distinct values that are kept per key.
-const KEPT_MAX: usize = 300;
+const VALUES_PER_KEY_MAX: usize = 300;
 
-impl Pool {
+impl ValuePool {
     pub fn of(values: impl Iterator<Item = Value>) -> Self {
         let mut pool = Self::default();
-        values.for_each(|value| pool.learn(&value));
+        values.for_each(|value| pool.collect(&value));
         pool
     }
 
-    fn learn(&mut self, value: &Value) {
+    fn collect(&mut self, value: &Value) {
         match value {
             Value::Object(fields) => {
                 for (key, field) in fields {
                     let known = self.0.entry(key.clone()).or_default();
-                    if known.len() < KEPT_MAX && !known.contains(field) {
+                    if known.len() < VALUES_PER_KEY_MAX && !known.contains(field) {
                         known.push(field.clone());
                     }
-                    self.learn(field);
+                    self.collect(field);
                 }
             }
-            Value::Array(elements) => elements.iter().for_each(|element| self.learn(element)),
+            Value::Array(elements) => elements.iter().for_each(|element| self.collect(element)),
             _ => {}
         }
     }
@@ -44,34 +44,40 @@ impl Pool {
     }
 
     /// Applies one to three mutations to randomly chosen parts of `value`.
-    pub fn change(&self, random: &mut Random, value: &mut Value) {
+    pub fn mutate(&self, random: &mut Random, value: &mut Value) {
         for _ in 0..random.between(1, 3) {
-            let parts = count(value);
+            let parts = count_parts(value);
             let mut chosen = random.between(0, parts - 1);
-            self.at(random, value, "", &mut chosen);
+            self.mutate_nth(random, value, "", &mut chosen);
         }
     }
 
     /// Visits the parts of `value` depth-first, and mutates the one at which `left` reaches zero.
     /// Returns whether that part was found.
-    fn at(&self, random: &mut Random, value: &mut Value, key: &str, left: &mut u64) -> bool {
+    fn mutate_nth(
+        &self,
+        random: &mut Random,
+        value: &mut Value,
+        key: &str,
+        left: &mut u64,
+    ) -> bool {
         if *left == 0 {
-            self.change_here(random, value, key);
+            self.mutate_part(random, value, key);
             return true;
         }
         *left -= 1;
         match value {
             Value::Object(fields) => fields
                 .iter_mut()
-                .any(|(key, field)| self.at(random, field, key, left)),
+                .any(|(key, field)| self.mutate_nth(random, field, key, left)),
             Value::Array(elements) => elements
                 .iter_mut()
-                .any(|element| self.at(random, element, key, left)),
+                .any(|element| self.mutate_nth(random, element, key, left)),
             _ => false,
         }
     }
 
-    fn change_here(&self, random: &mut Random, value: &mut Value, key: &str) {
+    fn mutate_part(&self, random: &mut Random, value: &mut Value, key: &str) {
         if random.percent(50)
             && let Some(other) = self.pick(random, key)
         {
@@ -81,23 +87,23 @@ impl Pool {
         match value {
             Value::Null => *value = json!(0),
             Value::Bool(truth) => *truth = !*truth,
-            Value::Number(number) => *value = edge(random, number.as_u64().unwrap_or(0)),
-            Value::String(text) => *value = json!(worse(random, text)),
-            Value::Array(elements) => shuffle(random, elements),
-            Value::Object(fields) => reshape(random, fields),
+            Value::Number(number) => *value = boundary_number(random, number.as_u64().unwrap_or(0)),
+            Value::String(text) => *value = json!(mutate_string(random, text)),
+            Value::Array(elements) => mutate_array(random, elements),
+            Value::Object(fields) => mutate_object(random, fields),
         }
     }
 }
 
-fn count(value: &Value) -> u64 {
+fn count_parts(value: &Value) -> u64 {
     1 + match value {
-        Value::Object(fields) => fields.values().map(count).sum::<u64>(),
-        Value::Array(elements) => elements.iter().map(count).sum(),
+        Value::Object(fields) => fields.values().map(count_parts).sum::<u64>(),
+        Value::Array(elements) => elements.iter().map(count_parts).sum(),
         _ => 0,
     }
 }
 
-fn edge(random: &mut Random, number: u64) -> Value {
+fn boundary_number(random: &mut Random, number: u64) -> Value {
     let edges = [
         0,
         1,
@@ -117,7 +123,7 @@ fn edge(random: &mut Random, number: u64) -> Value {
     }
 }
 
-fn worse(random: &mut Random, text: &str) -> String {
+fn mutate_string(random: &mut Random, text: &str) -> String {
     match random.between(0, 5) {
         0 => String::new(),
         1 => "x".repeat(random.between(1, 5_000) as usize),
@@ -128,7 +134,7 @@ fn worse(random: &mut Random, text: &str) -> String {
     }
 }
 
-fn shuffle(random: &mut Random, elements: &mut Vec<Value>) {
+fn mutate_array(random: &mut Random, elements: &mut Vec<Value>) {
     let length = elements.len() as u64;
     match random.between(0, 2) {
         0 if length > 0 => {
@@ -142,7 +148,7 @@ fn shuffle(random: &mut Random, elements: &mut Vec<Value>) {
     }
 }
 
-fn reshape(random: &mut Random, fields: &mut Map<String, Value>) {
+fn mutate_object(random: &mut Random, fields: &mut Map<String, Value>) {
     let keys: Vec<String> = fields.keys().cloned().collect();
     match random.pick(&keys) {
         Some(key) if random.percent(70) => {

@@ -6,20 +6,20 @@ use std::time::Duration;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_host::adapter::aegis::{Aegis, Credentials, Settings};
 use aegis_updates_host::adapter::http::Http;
-use aegis_updates_host::adapter::{Adapter, Error, Flush, Peer, RejoinEvidence, Seen, http};
+use aegis_updates_host::adapter::{Adapter, Error, Flush, Peer, PeerView, RejoinEvidence, http};
 use aegis_updates_host::health;
 use aegis_updates_host::health::{HealthCheck, check_node_health, wait_for_healthy};
-use aegis_updates_testbed::support::node::{PATIENCE, Place};
+use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
 use aegis_updates_testbed::support::release::{Recipe, Release};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 
 const USER: &str = "admin";
 const PASSWORD: &str = "a long enough password";
 
-fn adapter(place: &Place, credentials: Option<(&str, &str)>) -> Adapter {
+fn adapter(fixture: &NodeSetup, credentials: Option<(&str, &str)>) -> Adapter {
     let settings = Settings {
-        address: place.port.address(),
-        node_id: place.id.clone(),
+        address: fixture.port.address(),
+        node_id: fixture.id.clone(),
         timeout: Duration::from_secs(2),
         authority: None,
         tls_name: None,
@@ -33,129 +33,133 @@ fn adapter(place: &Place, credentials: Option<(&str, &str)>) -> Adapter {
     Adapter::Aegis(Aegis::new(settings, credentials).unwrap())
 }
 
-fn peer(place: &Place) -> Peer {
+fn peer(fixture: &NodeSetup) -> Peer {
     Peer {
-        name: place.id.clone(),
-        address: place.port.address(),
+        name: fixture.id.clone(),
+        address: fixture.port.address(),
     }
 }
 
-fn mint(directory: &std::path::Path) -> Release {
-    Recipe::sound("1.0.0").mint(&directory.join("release"))
+fn build_release(directory: &std::path::Path) -> Release {
+    Recipe::healthy("1.0.0").build(&directory.join("release"))
 }
 
-async fn wait_seen(adapter: &Adapter, at: &Peer, right: impl Fn(Seen) -> bool) -> Seen {
-    wait_for(PATIENCE, "the peer's view is as expected", async || {
+async fn wait_for_peer_view(
+    adapter: &Adapter,
+    at: &Peer,
+    predicate: impl Fn(PeerView) -> bool,
+) -> PeerView {
+    wait_for(NODE_TIMEOUT, "the peer's view is as expected", async || {
         adapter
             .peer_view(at)
             .await
             .unwrap()
-            .filter(|seen| right(*seen))
+            .filter(|seen| predicate(*seen))
     })
     .await
 }
 
 #[tokio::test]
-async fn health_is_what_the_node_says_in_known_words_and_nothing_else() {
+async fn health_requires_a_valid_healthy_response() {
     let directory = tempfile::tempdir().unwrap();
-    let release = mint(directory.path());
-    let place = Place::new(directory.path(), "n1");
-    let adapter = adapter(&place, None);
+    let release = build_release(directory.path());
+    let fixture = NodeSetup::new(directory.path(), "n1");
+    let adapter = adapter(&fixture, None);
     assert!(
         !adapter.health().await.healthy,
         "the node is not running yet"
     );
-    let _node = place.start_healthy(&release.path).await;
+    let _node = fixture.start_healthy(&release.path).await;
     let sample = adapter.health().await;
     assert_eq!(
         (sample.healthy, sample.version.as_deref()),
         (true, Some("1.0.0"))
     );
     for fault in ["never-healthy", "garbage-health", "slow-health=5000"] {
-        place.set_fault(fault).await;
+        fixture.set_fault(fault).await;
         assert!(!adapter.health().await.healthy, "{fault}");
     }
-    place.set_fault("wrong-version=9.9.9").await;
+    fixture.set_fault("wrong-version=9.9.9").await;
     assert_eq!(adapter.health().await.version.as_deref(), Some("9.9.9"));
-    assert_eq!(adapter.flush().await.unwrap(), Flush::ByStop);
+    assert_eq!(adapter.flush().await.unwrap(), Flush::OnStop);
     assert_eq!(adapter.probe_arguments(), ["--help"]);
     adapter.safe_to_stop().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_drain_is_told_to_the_others_and_undone_by_a_heartbeat() {
+async fn drain_marks_node_offline_until_next_heartbeat() {
     let directory = tempfile::tempdir().unwrap();
-    let release = mint(directory.path());
-    let mut places = Place::cluster(directory.path(), 2);
+    let release = build_release(directory.path());
+    let mut fixtures = NodeSetup::cluster(directory.path(), 2);
     // Slow heartbeats, so that the mark can be seen before it is undone.
-    for place in &mut places {
-        place.environment[1].1 = "2000".to_owned();
+    for fixture in &mut fixtures {
+        fixture.environment[1].1 = "2000".to_owned();
     }
     let (_one, _two) = (
-        places[0].start_healthy(&release.path).await,
-        places[1].start_healthy(&release.path).await,
+        fixtures[0].start_healthy(&release.path).await,
+        fixtures[1].start_healthy(&release.path).await,
     );
-    let adapter = adapter(&places[0], None);
-    let other = peer(&places[1]);
-    wait_seen(&adapter, &other, |seen| seen.online).await;
+    let adapter = adapter(&fixtures[0], None);
+    let other = peer(&fixtures[1]);
+    wait_for_peer_view(&adapter, &other, |seen| seen.online).await;
     // Repeat the drain, as the executor does, because a heartbeat can clear the mark immediately.
-    let marked = wait_for(PATIENCE, "the mark is seen", async || {
+    let marked = wait_for(NODE_TIMEOUT, "the mark is seen", async || {
         adapter.drain(std::slice::from_ref(&other)).await.unwrap();
         let seen = adapter.peer_view(&other).await.unwrap();
         seen.filter(|seen| !seen.online)
     })
     .await;
-    let back = wait_seen(&adapter, &other, |seen| seen.online).await;
+    let back = wait_for_peer_view(&adapter, &other, |seen| seen.online).await;
     assert!(back.last_seen_ms > marked.last_seen_ms);
 
     // The node rejects a drain mark for itself. The call is best effort, so that is no error.
-    adapter.drain(&[peer(&places[0])]).await.unwrap();
+    adapter.drain(&[peer(&fixtures[0])]).await.unwrap();
     // A peer that does not list the node routes no clients to it, so this is no error. It happens
     // when databases require a login and reject each other's join requests.
-    let stranger = Place::new(directory.path(), "n9");
+    let stranger = NodeSetup::new(directory.path(), "n9");
     let _stranger = stranger.start_healthy(&release.path).await;
     adapter.drain(&[peer(&stranger)]).await.unwrap();
-    let nobody = Peer {
+    let offline_peer = Peer {
         name: "gone".to_owned(),
         address: aegis_updates_testbed::support::ports::lease().address(),
     };
     // An offline peer routes no clients either, so it must not fail the update.
-    adapter.drain(&[nobody, other]).await.unwrap();
+    adapter.drain(&[offline_peer, other]).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_restarted_node_is_back_when_a_peer_has_seen_it_later_than_before_the_stop() {
+async fn peer_sees_node_again_after_restart() {
     let directory = tempfile::tempdir().unwrap();
-    let release = mint(directory.path());
-    let places = Place::cluster(directory.path(), 2);
-    let one = places[0].start_healthy(&release.path).await;
-    let _two = places[1].start_healthy(&release.path).await;
-    let adapter = adapter(&places[0], None);
-    let other = peer(&places[1]);
-    wait_seen(&adapter, &other, |seen| seen.online).await;
+    let release = build_release(directory.path());
+    let fixtures = NodeSetup::cluster(directory.path(), 2);
+    let one = fixtures[0].start_healthy(&release.path).await;
+    let _two = fixtures[1].start_healthy(&release.path).await;
+    let adapter = adapter(&fixtures[0], None);
+    let other = peer(&fixtures[1]);
+    wait_for_peer_view(&adapter, &other, |seen| seen.online).await;
     one.stop().await;
     let before = adapter.peer_view(&other).await.unwrap().unwrap();
-    let _one = places[0].start_healthy(&release.path).await;
-    wait_seen(&adapter, &other, |seen| {
+    let _one = fixtures[0].start_healthy(&release.path).await;
+    wait_for_peer_view(&adapter, &other, |seen| {
         seen.online && seen.last_seen_ms > before.last_seen_ms
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_login_is_made_where_configured_and_made_again_after_a_restart() {
+async fn adapter_logs_in_again_after_restart() {
     let directory = tempfile::tempdir().unwrap();
-    let release = mint(directory.path());
-    let mut place = Place::new(directory.path(), "n1");
-    place
+    let release = build_release(directory.path());
+    let mut fixture = NodeSetup::new(directory.path(), "n1");
+    fixture
         .environment
         .push(("REFERENCE_USERNAME", USER.to_owned()));
-    place
+    fixture
         .environment
         .push(("REFERENCE_PASSWORD", PASSWORD.to_owned()));
-    let node = place.start_healthy(&release.path).await;
-    let at = peer(&place);
-    let open = adapter(&place, None).peer_view(&at).await.unwrap_err();
+    let node = fixture.start_healthy(&release.path).await;
+    let at = peer(&fixture);
+    let open = adapter(&fixture, None).peer_view(&at).await.unwrap_err();
     assert!(
         matches!(open, Error::UnexpectedStatus { status: 401, .. }),
         "{open}"
@@ -163,9 +167,9 @@ async fn a_login_is_made_where_configured_and_made_again_after_a_restart() {
     // The drain call is best effort, so a refused login does not fail it.
     for credentials in [None, Some((USER, "wrong"))] {
         let peers = std::slice::from_ref(&at);
-        adapter(&place, credentials).drain(peers).await.unwrap();
+        adapter(&fixture, credentials).drain(peers).await.unwrap();
     }
-    let wrong = adapter(&place, Some((USER, "wrong")))
+    let wrong = adapter(&fixture, Some((USER, "wrong")))
         .peer_view(&at)
         .await
         .unwrap_err();
@@ -175,11 +179,11 @@ async fn a_login_is_made_where_configured_and_made_again_after_a_restart() {
     );
     assert!(!wrong.to_string().contains("wrong "));
 
-    let adapter = adapter(&place, Some((USER, PASSWORD)));
+    let adapter = adapter(&fixture, Some((USER, PASSWORD)));
     // A peer list without this node: rejoin must fall back to the node's own health.
     assert_eq!(adapter.peer_view(&at).await.unwrap(), None);
     node.stop().await;
-    let _node = place.start_healthy(&release.path).await;
+    let _node = fixture.start_healthy(&release.path).await;
     assert_eq!(
         adapter.peer_view(&at).await.unwrap(),
         None,
@@ -188,14 +192,14 @@ async fn a_login_is_made_where_configured_and_made_again_after_a_restart() {
 }
 
 #[tokio::test]
-async fn the_library_face_waits_for_the_expected_version() {
+async fn wait_for_healthy_checks_expected_version() {
     let directory = tempfile::tempdir().unwrap();
-    let release = mint(directory.path());
-    let place = Place::new(directory.path(), "n1");
+    let release = build_release(directory.path());
+    let fixture = NodeSetup::new(directory.path(), "n1");
     let check = HealthCheck {
         interval: Duration::from_millis(20),
         deadline: Duration::from_secs(15),
-        ..HealthCheck::new(format!("http://{}/health", place.port.address()))
+        ..HealthCheck::new(format!("http://{}/health", fixture.port.address()))
     };
     assert!(!check_node_health(&check).await.healthy);
     let short = HealthCheck {
@@ -204,7 +208,7 @@ async fn the_library_face_waits_for_the_expected_version() {
     };
     let error = wait_for_healthy(&short, Some("1.0.0")).await.unwrap_err();
     assert_eq!(error.class(), Class::HealthGateFailed);
-    let _node = place.start(&release.path);
+    let _node = fixture.start(&release.path);
     wait_for_healthy(&check, Some("1.0.0")).await.unwrap();
     let error = wait_for_healthy(&check, Some("1.1.0")).await.unwrap_err();
     assert_eq!(error.class(), Class::VersionMismatch);
@@ -212,13 +216,13 @@ async fn the_library_face_waits_for_the_expected_version() {
 }
 
 #[tokio::test]
-async fn the_http_adapter_does_what_its_urls_say() {
+async fn http_adapter_calls_configured_endpoints() {
     let directory = tempfile::tempdir().unwrap();
-    let release = mint(directory.path());
-    let place = Place::new(directory.path(), "n1");
-    let _node = place.start_healthy(&release.path).await;
+    let release = build_release(directory.path());
+    let fixture = NodeSetup::new(directory.path(), "n1");
+    let _node = fixture.start_healthy(&release.path).await;
     let endpoint = |method: &str, path: &str| http::Endpoint {
-        url: format!("http://{}{path}", place.port.address()),
+        url: format!("http://{}{path}", fixture.port.address()),
         method: method.to_owned(),
         statuses: vec![200],
     };
@@ -250,8 +254,8 @@ async fn the_http_adapter_does_what_its_urls_say() {
         "{error}"
     );
     assert_eq!(adapter.rejoin_evidence(), RejoinEvidence::Itself);
-    place.set_fault("garbage-health").await;
-    wait_until(PATIENCE, "garbage is not healthy", async || {
+    fixture.set_fault("garbage-health").await;
+    wait_until(NODE_TIMEOUT, "garbage is not healthy", async || {
         !adapter.health().await.healthy
     })
     .await;
@@ -260,7 +264,7 @@ async fn the_http_adapter_does_what_its_urls_say() {
         version_pointer: "/nothing/here".to_owned(),
         ..settings.clone()
     };
-    place.set_fault("none").await;
+    fixture.set_fault("none").await;
     assert!(
         !Adapter::Http(Box::new(Http::new(elsewhere).unwrap()))
             .health()
@@ -277,12 +281,12 @@ async fn the_http_adapter_does_what_its_urls_say() {
 #[tokio::test]
 async fn peer_is_matched_by_address_when_its_id_is_unknown() {
     let directory = tempfile::tempdir().unwrap();
-    let release = mint(directory.path());
-    let mut places = Place::cluster(directory.path(), 2);
-    let _one = places[0].start_healthy(&release.path).await;
-    let _two = places[1].start_healthy(&release.path).await;
-    places[0].id = "an-id-from-an-earlier-start".to_owned();
-    wait_seen(&adapter(&places[0], None), &peer(&places[1]), |seen| {
+    let release = build_release(directory.path());
+    let mut fixtures = NodeSetup::cluster(directory.path(), 2);
+    let _one = fixtures[0].start_healthy(&release.path).await;
+    let _two = fixtures[1].start_healthy(&release.path).await;
+    fixtures[0].id = "an-id-from-an-earlier-start".to_owned();
+    wait_for_peer_view(&adapter(&fixtures[0], None), &peer(&fixtures[1]), |seen| {
         seen.online
     })
     .await;

@@ -7,24 +7,24 @@ use std::time::Duration;
 use aegis_updates_core::fleet::observation::{Notice, Report};
 use aegis_updates_core::host_machine::{Host as Machine, Ledger};
 use aegis_updates_host::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
-use aegis_updates_host::binary::Reach;
-use aegis_updates_host::boot::Boot;
+use aegis_updates_host::binary::FetchConfig;
+use aegis_updates_host::boot::BootClock;
 use aegis_updates_host::driver::Driver;
-use aegis_updates_host::executor::{Executor, Places};
+use aegis_updates_host::executor::{Executor, HostPaths};
 use aegis_updates_host::ledger_file::LedgerFile;
 use aegis_updates_host::lock::ExecutorLock;
-use aegis_updates_host::readiness::{State, Switch};
+use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::trust::Keyring;
-use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::release::Recipe;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::log::Log;
-use crate::world::{Host, kill};
+use crate::log::FakeCluster;
+use crate::world::{TestHost, kill};
 
-fn driver(host: &Host, log: &Arc<Log>) -> Driver {
+fn driver(host: &TestHost, cluster: &Arc<FakeCluster>) -> Driver {
     let root = host.root.path();
     let settings = aegis::Settings {
         address: host.place.port.address(),
@@ -35,40 +35,40 @@ fn driver(host: &Host, log: &Arc<Log>) -> Driver {
         rejoin_evidence: RejoinEvidence::Itself,
         advertised: Default::default(),
     };
-    let places = Places {
+    let paths = HostPaths {
         install: host.settings.install(),
         artifacts: root.to_owned(),
         backups: root.to_owned(),
         data: None,
         port: host.place.port.number,
-        reach: Reach::default(),
-        keyring: Keyring::new(root.join("trust"), &Reach::default()),
+        fetch_config: FetchConfig::default(),
+        keyring: Keyring::new(root.join("trust"), &FetchConfig::default()),
     };
     let effects = Executor::new(
         LedgerFile::new(root, &host.settings.data_dir),
         Arc::new(Adapter::Aegis(Aegis::new(settings, None).unwrap())),
         host.manager.clone(),
-        log.clone(),
-        places,
-        ExecutorLock::take(&root.join("executor.lock")).unwrap(),
+        cluster.clone(),
+        paths,
+        ExecutorLock::try_acquire(&root.join("executor.lock")).unwrap(),
     );
     Driver {
         host: Machine::new(Ledger::new("n1".parse().unwrap())),
         effects: Arc::new(effects),
-        link: log.clone(),
-        switch: Switch::new(State::Ready, "as before"),
-        boot: Boot::read().unwrap(),
+        link: cluster.clone(),
+        switch: ReadinessSwitch::new(State::Ready, "as before"),
+        boot: BootClock::read().unwrap(),
     }
 }
 
 #[tokio::test]
 async fn supervisor_dies() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
-    let running = host.up().await;
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let running = host.start().await;
     let before = host.status().await.supervisor_pid;
-    let log = Arc::new(Log::new());
+    let cluster = Arc::new(FakeCluster::new());
     let (_stop, stopped) = watch::channel(false);
-    let driving = tokio::spawn(driver(&host, &log).run(stopped));
+    let driving = tokio::spawn(driver(&host, &cluster).run(stopped));
 
     kill(before);
     let killed = Instant::now();
@@ -82,22 +82,24 @@ async fn supervisor_dies() {
         running,
         "the database was not touched"
     );
-    let told = wait_for(PATIENCE, "the agent reports the recovery", async || {
-        let reports = log.reports.lock().unwrap();
-        reports.iter().find_map(|seen| match &seen.report {
-            Report::Noticed(Notice::ActedIsolated { detail }) => Some(detail.clone()),
-            _ => None,
-        })
+    let notice = wait_for(NODE_TIMEOUT, "the agent reports the recovery", async || {
+        let reports = cluster.reports.lock().unwrap();
+        reports
+            .iter()
+            .find_map(|observation| match &observation.report {
+                Report::Noticed(Notice::ActedIsolated { detail }) => Some(detail.clone()),
+                _ => None,
+            })
     });
-    let told = told.await;
-    assert!(told.contains("supervisor"), "{told}");
+    let notice = notice.await;
+    assert!(notice.contains("supervisor"), "{notice}");
 
-    kill(running.life.pid);
-    wait_until(PATIENCE, "the database is back", async || {
+    kill(running.identity.pid);
+    wait_until(NODE_TIMEOUT, "the database is back", async || {
         host.status()
             .await
             .database
-            .is_some_and(|life| life != running.life)
+            .is_some_and(|process| process != running.identity)
     })
     .await;
     driving.abort();

@@ -10,11 +10,11 @@ use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_host::binary::fetch::download::Downloaded;
 use aegis_updates_host::binary::fetch::shared;
-use aegis_updates_host::binary::fetch::shared::Wanted;
-use aegis_updates_host::binary::{Client, Error, Limits, Reach, download_binary};
+use aegis_updates_host::binary::fetch::shared::FetchTarget;
+use aegis_updates_host::binary::{Client, Error, FetchConfig, Limits, download_binary};
 use aegis_updates_testbed::support::origin::{Mode, Origin};
 
-use crate::log::Log;
+use crate::log::FakeCluster;
 
 const SIZE: usize = 300_000;
 
@@ -33,7 +33,7 @@ fn limits() -> Limits {
 
 fn client(allowed: &[&str]) -> Client {
     let origins = Origins::parse(allowed).unwrap();
-    Client::new(origins, &Reach::default(), Duration::from_secs(5)).unwrap()
+    Client::new(origins, &FetchConfig::default(), Duration::from_secs(5)).unwrap()
 }
 
 async fn fetch(url: &str, directory: &Path, limits: &Limits) -> Result<Downloaded, Error> {
@@ -42,7 +42,7 @@ async fn fetch(url: &str, directory: &Path, limits: &Limits) -> Result<Downloade
 }
 
 /// Counts the completed downloads, which are the files named by a digest.
-fn finished(directory: &Path) -> usize {
+fn count_downloads(directory: &Path) -> usize {
     let entries = fs::read_dir(directory).unwrap();
     entries
         .filter(|entry| entry.as_ref().unwrap().file_name().len() == 64)
@@ -50,10 +50,10 @@ fn finished(directory: &Path) -> usize {
 }
 
 #[tokio::test]
-async fn an_honest_origin_is_read_once_and_the_file_is_named_by_its_digest() {
+async fn download_is_cached_by_digest() {
     let origin = Origin::start().await;
     let directory = tempfile::tempdir().unwrap();
-    let url = origin.offer("server", bytes(), Mode::Honest);
+    let url = origin.serve("server", bytes(), Mode::Normal);
     let first = fetch(&url, directory.path(), &limits()).await.unwrap();
     assert_eq!((first.size, first.fetched), (SIZE as u64, true));
     assert_eq!(
@@ -63,7 +63,7 @@ async fn an_honest_origin_is_read_once_and_the_file_is_named_by_its_digest() {
     assert_eq!(fs::read(&first.path).unwrap(), bytes());
     let again = fetch(&url, directory.path(), &limits()).await.unwrap();
     assert_eq!((again.path, again.fetched), (first.path.clone(), false));
-    assert_eq!(origin.reads("server"), 1);
+    assert_eq!(origin.request_count("server"), 1);
 
     let mut damaged = bytes();
     damaged[SIZE / 2] ^= 1;
@@ -79,7 +79,7 @@ async fn an_honest_origin_is_read_once_and_the_file_is_named_by_its_digest() {
 }
 
 #[tokio::test]
-async fn no_hostile_answer_leaves_a_finished_file() {
+async fn bad_responses_leave_no_completed_file() {
     let origin = Origin::start().await;
     type Check = fn(&Error) -> bool;
     let cases: Vec<(&str, Mode, &str, Check)> = vec![
@@ -89,7 +89,7 @@ async fn no_hostile_answer_leaves_a_finished_file() {
         ("500", Mode::Status(500), "origin_refused", |error| {
             matches!(error, Error::OriginRefused { status: 500, .. }) && error.is_worth_a_retry()
         }),
-        ("short", Mode::EndsShort, "origin_unreachable", |error| {
+        ("short", Mode::Truncated, "origin_unreachable", |error| {
             matches!(error, Error::Origin { .. })
         }),
         ("endless", Mode::Endless, "download_too_large", |error| {
@@ -101,7 +101,7 @@ async fn no_hostile_answer_leaves_a_finished_file() {
             "download_too_slow",
             |error| matches!(error, Error::TooSlow { .. }),
         ),
-        ("silent", Mode::Silent, "download_too_slow", |error| {
+        ("silent", Mode::Unresponsive, "download_too_slow", |error| {
             matches!(error, Error::TooSlow { received: 0, .. })
         }),
         (
@@ -113,12 +113,12 @@ async fn no_hostile_answer_leaves_a_finished_file() {
     ];
     for (name, mode, code, expected) in cases {
         let directory = tempfile::tempdir().unwrap();
-        let url = origin.offer(name, bytes(), mode);
+        let url = origin.serve(name, bytes(), mode);
         let error = fetch(&url, directory.path(), &limits()).await.unwrap_err();
         assert!(expected(&error), "{name}: {error:?}");
         assert_eq!(error.code(), code, "{name}");
         assert_eq!(error.class(), Class::StagingFailed, "{name}");
-        assert_eq!(finished(directory.path()), 0, "{name}");
+        assert_eq!(count_downloads(directory.path()), 0, "{name}");
     }
 }
 
@@ -126,8 +126,8 @@ async fn no_hostile_answer_leaves_a_finished_file() {
 async fn a_redirect_within_the_origin_is_followed() {
     let origin = Origin::start().await;
     let directory = tempfile::tempdir().unwrap();
-    origin.offer("there", bytes(), Mode::Honest);
-    let url = origin.offer("here", Vec::new(), Mode::Redirect("/there".to_owned()));
+    origin.serve("there", bytes(), Mode::Normal);
+    let url = origin.serve("here", Vec::new(), Mode::Redirect("/there".to_owned()));
     assert!(
         fetch(&url, directory.path(), &limits())
             .await
@@ -137,11 +137,11 @@ async fn a_redirect_within_the_origin_is_followed() {
 }
 
 #[tokio::test]
-async fn content_that_changed_since_the_plan_is_refused() {
+async fn changed_content_fails_digest_check() {
     let origin = Origin::start().await;
     let first = tempfile::tempdir().unwrap();
     let second = tempfile::tempdir().unwrap();
-    let url = origin.offer("server", bytes(), Mode::ChangesContent);
+    let url = origin.serve("server", bytes(), Mode::ChangesContent);
     fetch(&url, first.path(), &limits()).await.unwrap();
     let error = fetch(&url, second.path(), &limits()).await.unwrap_err();
     assert_eq!(error.code(), "digest_mismatch", "{error:?}");
@@ -149,10 +149,10 @@ async fn content_that_changed_since_the_plan_is_refused() {
 }
 
 #[tokio::test]
-async fn a_size_announced_beyond_the_limit_is_refused_before_a_byte_is_kept() {
+async fn oversized_file_is_rejected_before_download() {
     let origin = Origin::start().await;
     let directory = tempfile::tempdir().unwrap();
-    let url = origin.offer("server", bytes(), Mode::Honest);
+    let url = origin.serve("server", bytes(), Mode::Normal);
     let small = Limits {
         size_max: SIZE as u64 - 1,
         ..limits()
@@ -166,42 +166,42 @@ async fn a_size_announced_beyond_the_limit_is_refused_before_a_byte_is_kept() {
         deadline: Duration::from_millis(500),
         ..limits()
     };
-    let shelf = tempfile::tempdir().unwrap();
-    let file = fs::File::create(shelf.path().join("server")).unwrap();
+    let source_dir = tempfile::tempdir().unwrap();
+    let file = fs::File::create(source_dir.path().join("server")).unwrap();
     file.set_len(huge.size_max + 1).unwrap();
-    let url = format!("file://{}/server", shelf.path().display());
+    let url = format!("file://{}/server", source_dir.path().display());
     let (client, expected) = (client(&["file://"]), Digest::of(b""));
     let error = download_binary(&client, &url, directory.path(), &expected, &huge).await;
     assert!(matches!(error, Err(Error::TooLarge { .. })), "{error:?}");
 }
 
 #[tokio::test]
-async fn a_steady_origin_still_has_a_deadline() {
+async fn slow_download_hits_overall_deadline() {
     let origin = Origin::start().await;
     let directory = tempfile::tempdir().unwrap();
-    let url = origin.offer("server", bytes(), Mode::Drip(Duration::from_millis(5)));
-    let patient = Limits {
+    let url = origin.serve("server", bytes(), Mode::Drip(Duration::from_millis(5)));
+    let lenient = Limits {
         slowest_rate: 1,
         deadline: Duration::from_millis(1500),
         ..limits()
     };
-    let error = fetch(&url, directory.path(), &patient).await.unwrap_err();
+    let error = fetch(&url, directory.path(), &lenient).await.unwrap_err();
     assert!(matches!(error, Error::DeadlinePassed { .. }), "{error:?}");
 }
 
 #[tokio::test]
-async fn two_downloads_of_one_artifact_do_not_mix() {
+async fn concurrent_download_of_same_artifact_is_rejected() {
     let origin = Origin::start().await;
     let directory = tempfile::tempdir().unwrap();
-    let slow = origin.offer("slow", bytes(), Mode::Silent);
-    let honest = origin.offer("honest", bytes(), Mode::Honest);
+    let slow = origin.serve("slow", bytes(), Mode::Unresponsive);
+    let honest = origin.serve("honest", bytes(), Mode::Normal);
     let limits = limits();
     let first = fetch(&slow, directory.path(), &limits);
     let second = async {
         aegis_updates_testbed::support::wait::wait_until(
             limits.deadline,
             "the first transfer runs",
-            async || origin.reads("slow") == 1,
+            async || origin.request_count("slow") == 1,
         )
         .await;
         fetch(&honest, directory.path(), &limits).await
@@ -218,15 +218,15 @@ async fn two_downloads_of_one_artifact_do_not_mix() {
 }
 
 #[tokio::test]
-async fn a_file_url_needs_an_entry_of_its_own() {
+async fn file_url_requires_its_own_allowlist_entry() {
     let directory = tempfile::tempdir().unwrap();
-    let shelf = tempfile::tempdir().unwrap();
-    let file = shelf.path().join("server");
+    let source_dir = tempfile::tempdir().unwrap();
+    let file = source_dir.path().join("server");
     fs::write(&file, bytes()).unwrap();
     let url = format!("file://{}", file.display());
     let error = fetch(&url, directory.path(), &limits()).await.unwrap_err();
     assert!(matches!(error, Error::UrlNotAllowed(_)), "{error:?}");
-    let allowing = client(&[&format!("file://{}", shelf.path().display())]);
+    let allowing = client(&[&format!("file://{}", source_dir.path().display())]);
     let expected = Digest::of(&bytes());
     let done = download_binary(&allowing, &url, directory.path(), &expected, &limits()).await;
     assert_eq!(fs::read(done.unwrap().path).unwrap(), bytes());
@@ -241,39 +241,42 @@ async fn a_file_url_needs_an_entry_of_its_own() {
 /// The host tries the other members first, and uses the origin only if none returns the right
 /// bytes.
 #[tokio::test]
-async fn a_member_that_gives_wrong_bytes_is_left_out() {
+async fn member_sending_wrong_bytes_is_skipped() {
     let origin = Origin::start().await;
-    let url = origin.offer("server", bytes(), Mode::Honest);
+    let url = origin.serve("server", bytes(), Mode::Normal);
     let client = client(&["http://"]);
     let mut wrong = bytes();
     wrong[SIZE - 1] ^= 1;
     let share = |name: &str, bytes: Vec<u8>| (name.parse().unwrap(), bytes);
-    for (honest, asked) in [(bytes(), 0), (wrong.clone(), 1)] {
-        let mut log = Log::new();
-        log.shares = vec![share("n1", wrong.clone()), share("n2", honest)];
+    for (honest, origin_reads) in [(bytes(), 0), (wrong.clone(), 1)] {
+        let mut cluster = FakeCluster::new();
+        cluster.senders = vec![share("n1", wrong.clone()), share("n2", honest)];
         let directory = tempfile::tempdir().unwrap();
-        let wanted = Wanted::Program(Digest::of(&bytes()));
+        let wanted = FetchTarget::Binary(Digest::of(&bytes()));
         let limits = limits();
-        let got = shared::fetch(&log, &client, &url, directory.path(), wanted, &limits);
+        let got = shared::fetch(&cluster, &client, &url, directory.path(), wanted, &limits);
         assert_eq!(fs::read(got.await.unwrap().path).unwrap(), bytes());
-        assert_eq!(origin.reads("server"), asked);
+        assert_eq!(origin.request_count("server"), origin_reads);
     }
 }
 
 /// The member that received the upload has pruned it. It must ask the other members instead of
 /// waiting for itself forever.
 #[tokio::test]
-async fn what_a_person_sent_and_its_member_pruned_comes_from_whoever_kept_it() {
+async fn pruned_upload_is_fetched_from_another_member() {
     let client = client(&["upload://"]);
-    let (wanted, limits) = (Wanted::Program(Digest::of(&bytes())), limits());
-    let mut log = Log::new();
+    let (wanted, limits) = (FetchTarget::Binary(Digest::of(&bytes())), limits());
+    let mut cluster = FakeCluster::new();
     let directory = tempfile::tempdir().unwrap();
-    let fetch = async |log: &Log| {
+    let fetch = async |cluster: &FakeCluster| {
         let path = directory.path();
-        shared::fetch(log, &client, "upload://n1", path, wanted, &limits).await
+        shared::fetch(cluster, &client, "upload://n1", path, wanted, &limits).await
     };
-    let gone = fetch(&log).await.unwrap_err().to_string();
+    let gone = fetch(&cluster).await.unwrap_err().to_string();
     assert!(gone.contains("--file"), "{gone}");
-    log.kept = vec![("n3".parse().unwrap(), bytes())];
-    assert_eq!(fs::read(fetch(&log).await.unwrap().path).unwrap(), bytes());
+    cluster.stored_binaries = vec![("n3".parse().unwrap(), bytes())];
+    assert_eq!(
+        fs::read(fetch(&cluster).await.unwrap().path).unwrap(),
+        bytes()
+    );
 }

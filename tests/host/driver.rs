@@ -9,33 +9,35 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::fleet::intent::Goal;
-use aegis_updates_core::fleet::observation::{Answer, Database};
+use aegis_updates_core::fleet::observation::{Database, IntentResult};
 use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::{Effect, Failure, Gave, HealthProbe, Host, Ledger, Process};
+use aegis_updates_core::host_machine::{
+    Effect, EffectOutput, Failure, HealthProbe, Host, Ledger, Process,
+};
 use aegis_updates_core::plans::spec::Binary;
-use aegis_updates_host::boot::Boot;
+use aegis_updates_host::boot::BootClock;
 use aegis_updates_host::driver::Driver;
 use aegis_updates_host::effects::HostEffects;
-use aegis_updates_host::readiness::{State, Switch};
+use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::{adapter, boot, files};
-use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::log::Log;
+use crate::log::FakeCluster;
 
 /// The delay of a ledger write. The delays expose a driver that does not wait for a write or an
 /// action.
-const MOMENT: Duration = Duration::from_millis(3);
+const WRITE_DELAY: Duration = Duration::from_millis(3);
 
 /// A host whose files and processes are plain values. It records every action that the ledger on
 /// disk does not contain.
-struct Model {
-    log: Arc<Log>,
-    switch: Switch,
+struct ModelHost {
+    cluster: Arc<FakeCluster>,
+    switch: ReadinessSwitch,
     inner: Mutex<Inner>,
 }
 
@@ -44,14 +46,14 @@ struct Inner {
     /// Writing the ledger fails with a full disk when it would record this action.
     full_at: Option<&'static str>,
     running: Option<Digest>,
-    answers: bool,
+    responds: bool,
     /// The database listens on a different port than the daemon is configured to probe.
-    elsewhere: bool,
-    looks: u32,
+    wrong_port: bool,
+    probe_count: u32,
     installed: Digest,
     pid: u32,
     effects: Vec<&'static str>,
-    wrong: Vec<String>,
+    violations: Vec<String>,
 }
 
 fn binary(version: &str) -> Binary {
@@ -61,23 +63,23 @@ fn binary(version: &str) -> Binary {
     }
 }
 
-impl Model {
+impl ModelHost {
     fn new() -> Arc<Self> {
         let old = binary("1.0.0").digest;
         Arc::new(Self {
-            log: Arc::new(Log::new()),
-            switch: Switch::new(State::Ready, "as before"),
+            cluster: Arc::new(FakeCluster::new()),
+            switch: ReadinessSwitch::new(State::Ready, "as before"),
             inner: Mutex::new(Inner {
                 disk: Ledger::new("n1".parse().unwrap()),
                 full_at: None,
                 running: Some(old),
-                answers: true,
-                elsewhere: false,
-                looks: 0,
+                responds: true,
+                wrong_port: false,
+                probe_count: 0,
                 installed: old,
                 pid: 1,
                 effects: Vec::new(),
-                wrong: Vec::new(),
+                violations: Vec::new(),
             }),
         })
     }
@@ -90,15 +92,15 @@ impl Model {
         let driver = Driver {
             host: Host::new(self.inner().disk.clone()),
             effects: self.clone(),
-            link: self.log.clone(),
+            link: self.cluster.clone(),
             switch: self.switch.clone(),
-            boot: Boot::read().unwrap(),
+            boot: BootClock::read().unwrap(),
         };
         driver.run(stop).await
     }
 
     fn update(&self) {
-        self.log.intend(Goal::Update {
+        self.cluster.set_intent(Goal::Update {
             target: binary("1.1.0"),
             rollback_target: binary("1.0.0"),
             back_up_data: false,
@@ -109,16 +111,17 @@ impl Model {
 }
 
 impl Inner {
-    fn is_in_ledger(&mut self, effect: &Effect, when: &str) {
-        let noted = self.disk.flight.as_ref().map(|flight| &flight.act);
-        if noted != Some(effect) {
+    fn check_in_ledger(&mut self, effect: &Effect, when: &str) {
+        let recorded = self.disk.in_flight.as_ref().map(|flight| &flight.act);
+        if recorded != Some(effect) {
             let name = effect.name();
-            self.wrong
-                .push(format!("{when} {name} the ledger on disk says {noted:?}"));
+            self.violations.push(format!(
+                "{when} {name} the ledger on disk says {recorded:?}"
+            ));
         }
     }
 
-    fn change(&mut self, effect: &Effect) -> Gave {
+    fn apply_effect(&mut self, effect: &Effect) -> EffectOutput {
         match effect {
             Effect::Swap { digest, .. } => self.installed = *digest,
             Effect::Stop { .. } => self.running = None,
@@ -126,32 +129,32 @@ impl Inner {
                 self.running = Some(self.installed);
                 self.pid += 1;
                 let process = self.process();
-                return Gave::Started {
+                return EffectOutput::Started {
                     process,
                     digest: *digest,
                 };
             }
             _ => {}
         }
-        Gave::Nothing
+        EffectOutput::Nothing
     }
 
     fn process(&self) -> Process {
         Process {
             pid: self.pid,
             started: u64::from(self.pid),
-            kept: true,
+            supervised: true,
         }
     }
 }
 
-impl HostEffects for Model {
-    fn keep(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>> {
+impl HostEffects for ModelHost {
+    fn persist_ledger(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>> {
         let ledger = ledger.clone();
         Box::pin(async move {
-            sleep(MOMENT).await;
+            sleep(WRITE_DELAY).await;
             let mut inner = self.inner();
-            let next = ledger.flight.as_ref().map(|flight| flight.act.name());
+            let next = ledger.in_flight.as_ref().map(|flight| flight.act.name());
             if next.is_some() && next == inner.full_at {
                 let full = std::io::ErrorKind::StorageFull.into();
                 return Err(files::at("write", "ledger.json".as_ref())(full));
@@ -165,22 +168,22 @@ impl HostEffects for Model {
         &'a self,
         effect: &'a Effect,
         _: &'a CancellationToken,
-    ) -> BoxFuture<'a, Result<Gave, Failure>> {
+    ) -> BoxFuture<'a, Result<EffectOutput, Failure>> {
         Box::pin(async move {
-            self.inner().is_in_ledger(effect, "before");
+            self.inner().check_in_ledger(effect, "before");
             self.inner().effects.push(effect.name());
             // Take longer than a ledger write, so that a result persisted too early is on disk by
             // the next check.
-            sleep(5 * MOMENT).await;
+            sleep(5 * WRITE_DELAY).await;
             let mut inner = self.inner();
-            inner.is_in_ledger(effect, "at the end of");
-            Ok(inner.change(effect))
+            inner.check_in_ledger(effect, "at the end of");
+            Ok(inner.apply_effect(effect))
         })
     }
 
     fn probe(&self, drained: bool, _: Millis) -> BoxFuture<'_, HealthProbe> {
         let mut inner = self.inner();
-        inner.looks += 1;
+        inner.probe_count += 1;
         let known = [binary("1.0.0"), binary("1.1.0")];
         let runs = known
             .into_iter()
@@ -194,9 +197,9 @@ impl HostEffects for Model {
                 version: runs.map(|runs| runs.version),
                 drained,
             },
-            answers: inner.answers,
-            unseen: inner
-                .elsewhere
+            reports_healthy: inner.responds,
+            process_error: inner
+                .wrong_port
                 .then(|| "its process listens on port 1".to_owned()),
             process: inner.running.map(|_| inner.process()),
             detail: None,
@@ -210,7 +213,7 @@ impl HostEffects for Model {
         &'a self,
         ledger: &'a Ledger,
         probe: &'a HealthProbe,
-        _: &'a Switch,
+        _: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample> {
         let database = probe.database.clone();
         Box::pin(async move {
@@ -229,57 +232,59 @@ impl HostEffects for Model {
         })
     }
 
-    fn drain_again(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {
+    fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {
         Box::pin(async { Ok(()) })
     }
 }
 
 #[tokio::test]
-async fn the_ledger_on_disk_holds_an_effect_from_before_its_begin_until_after_its_end() {
-    let model = Model::new();
+async fn ledger_records_each_action_for_its_whole_duration() {
+    let model = ModelHost::new();
     let (stop, stopped) = watch::channel(false);
     let driving = tokio::spawn({
         let model = model.clone();
         async move { model.drive(stopped).await }
     });
     model.update();
-    let answer = timeout(PATIENCE, model.log.answer()).await.unwrap();
-    assert!(matches!(answer, Answer::Updated { .. }), "{answer:?}");
-    wait_until(PATIENCE, "the new binary is kept", async || {
+    let answer = timeout(NODE_TIMEOUT, model.cluster.wait_for_result())
+        .await
+        .unwrap();
+    assert!(matches!(answer, IntentResult::Updated { .. }), "{answer:?}");
+    wait_until(NODE_TIMEOUT, "the new binary is kept", async || {
         let disk = model.inner().disk.clone();
-        disk.flight.is_none() && disk.kept == disk.good.map(|good| good.digest)
+        disk.in_flight.is_none() && disk.backed_up == disk.good.map(|good| good.digest)
     })
     .await;
     stop.send(true).unwrap();
     driving.await.unwrap().unwrap();
     let inner = model.inner();
-    assert_eq!(inner.wrong, Vec::<String>::new());
+    assert_eq!(inner.violations, Vec::<String>::new());
     for name in ["drain", "back_up", "prepare", "swap", "stop", "start"] {
         assert!(inner.effects.contains(&name), "{name}: {:?}", inner.effects);
     }
-    assert_eq!(inner.disk.flight, None);
+    assert_eq!(inner.disk.in_flight, None);
 }
 
 /// Otherwise a wrong port in every host's configuration would drain all databases at once.
 #[tokio::test]
-async fn a_database_that_is_asked_at_the_wrong_port_keeps_its_clients() {
-    let model = Model::new();
-    (model.inner().answers, model.inner().elsewhere) = (false, true);
+async fn wrong_probe_port_does_not_drain_database() {
+    let model = ModelHost::new();
+    (model.inner().responds, model.inner().wrong_port) = (false, true);
     let (_stop, stopped) = watch::channel(false);
     tokio::spawn({
         let model = model.clone();
         async move { model.drive(stopped).await }
     });
-    wait_until(PATIENCE, "the database was probed", async || {
-        model.inner().looks > 2
+    wait_until(NODE_TIMEOUT, "the database was probed", async || {
+        model.inner().probe_count > 2
     })
     .await;
-    assert_eq!(model.switch.now().reason, "as before");
-    model.inner().elsewhere = false;
+    assert_eq!(model.switch.current().reason, "as before");
+    model.inner().wrong_port = false;
     wait_until(
-        PATIENCE,
+        NODE_TIMEOUT,
         "the database's own health check applies",
-        async || model.switch.now().state == State::Drained,
+        async || model.switch.current().state == State::Drained,
     )
     .await;
 }
@@ -287,37 +292,43 @@ async fn a_database_that_is_asked_at_the_wrong_port_keeps_its_clients() {
 /// The daemon cannot find the process if the host hides processes or the configuration names
 /// another binary.
 #[tokio::test]
-async fn a_database_that_answers_stays_in_the_balancer_though_no_process_is_found() {
-    let model = Model::new();
+async fn responding_database_stays_ready_without_visible_process() {
+    let model = ModelHost::new();
     model.inner().running = None;
     let (_stop, stopped) = watch::channel(false);
     tokio::spawn({
         let model = model.clone();
         async move { model.drive(stopped).await }
     });
-    let says = async |reason: &str| {
-        wait_until(PATIENCE, reason, async || {
-            model.switch.now().reason == reason
+    let wait_for_reason = async |reason: &str| {
+        wait_until(NODE_TIMEOUT, reason, async || {
+            model.switch.current().reason == reason
         })
         .await;
-        model.switch.now().state
+        model.switch.current().state
     };
-    assert_eq!(says("the database is healthy").await, State::Ready);
-    model.inner().answers = false;
-    assert_eq!(says("the database is not healthy").await, State::Drained);
+    assert_eq!(
+        wait_for_reason("the database is healthy").await,
+        State::Ready
+    );
+    model.inner().responds = false;
+    assert_eq!(
+        wait_for_reason("the database is not healthy").await,
+        State::Drained
+    );
 }
 
 #[tokio::test]
-async fn what_the_ledger_cannot_hold_is_not_done_and_ends_the_daemon() {
+async fn ledger_write_failure_skips_action_and_stops_driver() {
     for name in ["drain", "prepare", "swap", "stop", "start"] {
-        let model = Model::new();
+        let model = ModelHost::new();
         model.inner().full_at = Some(name);
         model.update();
         let (_stop, stopped) = watch::channel(false);
-        let ended = timeout(PATIENCE, model.drive(stopped)).await.unwrap();
-        assert!(ended.unwrap_err().is_disk_full(), "{name}");
+        let outcome = timeout(NODE_TIMEOUT, model.drive(stopped)).await.unwrap();
+        assert!(outcome.unwrap_err().is_disk_full(), "{name}");
         // Give any action that the driver has already started time to appear.
-        sleep(10 * MOMENT).await;
+        sleep(10 * WRITE_DELAY).await;
         let done = model.inner().effects.clone();
         assert!(
             !done.contains(&name),

@@ -12,62 +12,64 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::host_machine::{Effect, Failure, FailureKind, Gave, Ledger, Source};
+use aegis_updates_core::host_machine::{
+    BinarySource, Effect, EffectOutput, Failure, FailureKind, Ledger,
+};
 use aegis_updates_host::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
-use aegis_updates_host::binary::{Digests, Reach};
+use aegis_updates_host::binary::{DigestCache, FetchConfig};
 use aegis_updates_host::boot;
 use aegis_updates_host::effects::HostEffects;
-use aegis_updates_host::executor::{Executor, Places};
+use aegis_updates_host::executor::{Executor, HostPaths};
 use aegis_updates_host::ledger_file::LedgerFile;
 use aegis_updates_host::lock::ExecutorLock;
-use aegis_updates_host::process::Own;
-use aegis_updates_host::readiness::{State, Switch};
+use aegis_updates_host::process::BuiltinManager;
+use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::supervisor::Settings;
 use aegis_updates_host::trust::Keyring;
-use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout};
 
-use crate::log::Log;
+use crate::log::FakeCluster;
 
 const OLD: &[u8] = b"the old release";
 const NEW: &[u8] = b"the new release";
 const LONG: Millis = Millis::seconds(20);
 const SHORT: Millis = Millis(100);
 
-struct Host {
+struct ExecutorFixture {
     _root: tempfile::TempDir,
-    places: Places,
+    paths: HostPaths,
     executor: Executor,
 }
 
-impl Host {
+impl ExecutorFixture {
     /// Creates a host with the old release installed and no database running.
     fn new() -> Self {
-        Self::of("127.0.0.1:1")
+        Self::with_database_at("127.0.0.1:1")
     }
 
     /// Creates a host whose database is probed at `address`, but has no process that the agent can
     /// find.
-    fn of(address: &str) -> Self {
+    fn with_database_at(address: &str) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let place = |name: &str| {
+        let create_dir = |name: &str| {
             let path = root.path().join(name);
             fs::create_dir(&path).unwrap();
             path
         };
-        let places = Places {
-            install: place("host").join("database").into(),
-            artifacts: place("artifacts"),
-            backups: place("backups"),
+        let paths = HostPaths {
+            install: create_dir("host").join("database").into(),
+            artifacts: create_dir("artifacts"),
+            backups: create_dir("backups"),
             data: None,
             port: 1,
-            reach: Reach::default(),
-            keyring: Keyring::new(place("trust"), &Reach::default()),
+            fetch_config: FetchConfig::default(),
+            keyring: Keyring::new(create_dir("trust"), &FetchConfig::default()),
         };
-        fs::write(places.install.program(), OLD).unwrap();
+        fs::write(paths.install.program(), OLD).unwrap();
         let settings = aegis::Settings {
             address: address.to_owned(),
             node_id: "n1".to_owned(),
@@ -78,27 +80,27 @@ impl Host {
             advertised: Default::default(),
         };
         let supervisor = Settings::new(
-            place("supervisor"),
-            places.install.program().to_owned(),
+            create_dir("supervisor"),
+            paths.install.program().to_owned(),
             vec![],
         );
         let executor = Executor::new(
             LedgerFile::new(root.path(), root.path()),
             Arc::new(Adapter::Aegis(Aegis::new(settings, None).unwrap())),
-            Arc::new(Own::new(supervisor, 1, Vec::new())),
-            Arc::new(Log::new()),
-            places.clone(),
-            ExecutorLock::take(&root.path().join("lock")).unwrap(),
+            Arc::new(BuiltinManager::new(supervisor, 1, Vec::new())),
+            Arc::new(FakeCluster::new()),
+            paths.clone(),
+            ExecutorLock::try_acquire(&root.path().join("lock")).unwrap(),
         );
         Self {
             _root: root,
-            places,
+            paths,
             executor,
         }
     }
 
     fn installed(&self) -> Vec<u8> {
-        fs::read(self.places.install.program()).unwrap()
+        fs::read(self.paths.install.program()).unwrap()
     }
 
     fn stage(&self, bytes: &[u8]) -> Digest {
@@ -108,11 +110,11 @@ impl Host {
     }
 
     fn staged(&self, digest: &Digest) -> PathBuf {
-        self.places.artifacts.join(digest.to_string())
+        self.paths.artifacts.join(digest.to_string())
     }
 
-    async fn prepare(&self, digest: Digest, timeout: Millis) -> Result<Gave, Failure> {
-        let from = Source::Staged;
+    async fn prepare(&self, digest: Digest, timeout: Millis) -> Result<EffectOutput, Failure> {
+        let from = BinarySource::Staged;
         let effect = Effect::Prepare {
             digest,
             from,
@@ -121,11 +123,11 @@ impl Host {
         self.run(effect).await
     }
 
-    async fn back_up(&self, digest: Digest, timeout: Millis) -> Result<Gave, Failure> {
+    async fn back_up(&self, digest: Digest, timeout: Millis) -> Result<EffectOutput, Failure> {
         self.run(Effect::BackUp { digest, timeout }).await
     }
 
-    async fn swap(&self, digest: Digest, not_after_ms: u64) -> Result<Gave, Failure> {
+    async fn swap(&self, digest: Digest, not_after_ms: u64) -> Result<EffectOutput, Failure> {
         let not_after_ms = Some(not_after_ms);
         self.run(Effect::Swap {
             digest,
@@ -135,19 +137,19 @@ impl Host {
         .await
     }
 
-    async fn run(&self, effect: Effect) -> Result<Gave, Failure> {
+    async fn run(&self, effect: Effect) -> Result<EffectOutput, Failure> {
         let wanted = Default::default();
-        let ended = timeout(PATIENCE, self.executor.run(&effect, &wanted)).await;
-        ended.unwrap_or_else(|_| panic!("{} ignored its timeout", effect.name()))
+        let outcome = timeout(NODE_TIMEOUT, self.executor.run(&effect, &wanted)).await;
+        outcome.unwrap_or_else(|_| panic!("{} ignored its timeout", effect.name()))
     }
 }
 
-fn pipe(path: &PathBuf) {
+fn create_fifo(path: &PathBuf) {
     mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o700), 0).unwrap();
 }
 
 /// Returns the number of bytes that this process has read.
-fn read() -> u64 {
+fn bytes_read() -> u64 {
     let text = fs::read_to_string("/proc/self/io").unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix("rchar: "));
     line.unwrap().parse().unwrap()
@@ -157,72 +159,75 @@ fn read() -> u64 {
 /// lease. Set `BYTES` to test another size. The file is sparse, but is still read in full when it
 /// is prepared.
 #[tokio::test]
-async fn the_rename_reads_nothing() {
+async fn swap_does_not_read_the_binary() {
     let bytes = std::env::var("BYTES").map_or(16 << 20, |text| text.parse().unwrap());
-    let host = Host::new();
-    let file = host.places.artifacts.join("large");
+    let host = ExecutorFixture::new();
+    let file = host.paths.artifacts.join("large");
     File::create(&file).unwrap().set_len(bytes).unwrap();
-    let digest = Digests::default().of_path(&file).unwrap();
+    let digest = DigestCache::default().of_path(&file).unwrap();
     fs::rename(file, host.staged(&digest)).unwrap();
     let prepare = Effect::Prepare {
         digest,
-        from: Source::Staged,
+        from: BinarySource::Staged,
         timeout: Millis::seconds(3_600),
     };
     host.executor
         .run(&prepare, &Default::default())
         .await
         .unwrap();
-    let (before, begun) = (read(), Instant::now());
+    let (before, started) = (bytes_read(), Instant::now());
     host.swap(digest, boot::now_ms() + 4_000).await.unwrap();
-    let look = host.executor.probe(false, SHORT).await;
-    let read = read() - before;
-    println!("renamed and recognised after {:?}", begun.elapsed());
-    assert!(read < 1 << 20, "{read} bytes were read within the lease");
-    assert_eq!(look.database.installed, Some(digest));
+    let health = host.executor.probe(false, SHORT).await;
+    let bytes_read = bytes_read() - before;
+    println!("renamed and recognised after {:?}", started.elapsed());
+    assert!(
+        bytes_read < 1 << 20,
+        "{bytes_read} bytes were read within the lease"
+    );
+    assert_eq!(health.database.installed, Some(digest));
 }
 
 #[tokio::test]
-async fn a_lease_that_has_ended_renames_nothing_and_the_next_one_does() {
-    let host = Host::new();
+async fn swap_requires_unexpired_lease() {
+    let host = ExecutorFixture::new();
     let digest = host.stage(NEW);
     host.prepare(digest, LONG).await.unwrap();
-    let late = host.swap(digest, boot::now_ms() - 1).await.unwrap_err();
-    assert_eq!(late.kind, FailureKind::Lapsed);
+    let failure = host.swap(digest, boot::now_ms() - 1).await.unwrap_err();
+    assert_eq!(failure.kind, FailureKind::LeaseExpired);
     assert_eq!(host.installed(), OLD);
     host.swap(digest, boot::now_ms() + 10_000).await.unwrap();
     assert_eq!(host.installed(), NEW);
 }
 
 #[tokio::test]
-async fn a_slow_disk_ends_the_wait_at_its_time_and_is_not_asked_twice() {
-    let host = Host::new();
+async fn prepare_times_out_on_slow_disk_and_reads_once() {
+    let host = ExecutorFixture::new();
     let digest = Digest::of(NEW);
     let slow = host.staged(&digest);
-    pipe(&slow);
+    create_fifo(&slow);
     for _ in 0..3 {
-        let late = host.prepare(digest, SHORT).await.unwrap_err();
-        assert_eq!(late.kind, FailureKind::TimedOut, "{}", late.detail);
+        let failure = host.prepare(digest, SHORT).await.unwrap_err();
+        assert_eq!(failure.kind, FailureKind::TimedOut, "{}", failure.detail);
     }
     // Feed the pipe once. A second reader would take part of the data or block forever.
     let fed = tokio::task::spawn_blocking(move || {
         let mut disk = File::options().write(true).open(slow).unwrap();
         disk.write_all(NEW).unwrap();
     });
-    timeout(PATIENCE, fed).await.unwrap().unwrap();
+    timeout(NODE_TIMEOUT, fed).await.unwrap().unwrap();
     host.prepare(digest, LONG).await.unwrap();
     host.swap(digest, boot::now_ms() + 10_000).await.unwrap();
     assert_eq!(host.installed(), NEW);
 }
 
 #[tokio::test]
-async fn a_backup_from_a_slow_disk_ends_at_its_time_too() {
-    let host = Host::new();
-    let install_path = host.places.install.program().to_owned();
+async fn backup_times_out_on_slow_disk() {
+    let host = ExecutorFixture::new();
+    let install_path = host.paths.install.program().to_owned();
     fs::remove_file(&install_path).unwrap();
-    pipe(&install_path);
-    let late = host.back_up(Digest::of(OLD), SHORT).await.unwrap_err();
-    assert_eq!(late.kind, FailureKind::TimedOut, "{}", late.detail);
+    create_fifo(&install_path);
+    let failure = host.back_up(Digest::of(OLD), SHORT).await.unwrap_err();
+    assert_eq!(failure.kind, FailureKind::TimedOut, "{}", failure.detail);
     // Unblock the pending read, which fails, and then restore the real file.
     drop(File::options().write(true).open(&install_path).unwrap());
     fs::remove_file(&install_path).unwrap();
@@ -233,44 +238,44 @@ async fn a_backup_from_a_slow_disk_ends_at_its_time_too() {
 /// The rollback target is fixed at preflight, and a different binary may be running by the time of
 /// the backup.
 #[tokio::test]
-async fn only_the_rollback_target_counts_as_kept() {
-    let host = Host::new();
+async fn backup_must_match_rollback_target() {
+    let host = ExecutorFixture::new();
     let target = Digest::of(b"the release that ran at preflight");
     let refused = host.back_up(target, LONG).await.unwrap_err();
-    assert_eq!(refused.kind, FailureKind::Lasting, "{}", refused.detail);
+    assert_eq!(refused.kind, FailureKind::Permanent, "{}", refused.detail);
     let check = Effect::CheckBackup {
         digest: target,
         restore: None,
     };
     assert!(host.run(check.clone()).await.is_err());
     // An existing backup of the target is enough, whichever binary is running.
-    let kept = host.places.backups.join(target.to_string());
-    fs::write(kept, b"the release that ran at preflight").unwrap();
+    let backup = host.paths.backups.join(target.to_string());
+    fs::write(backup, b"the release that ran at preflight").unwrap();
     host.back_up(target, LONG).await.unwrap();
     host.run(check).await.unwrap();
 }
 
 /// This happens if the host hides processes or the process manager cannot be queried.
 #[tokio::test]
-async fn a_database_whose_process_is_not_seen_serves_and_is_left_alone() {
+async fn database_without_visible_process_is_sampled_as_healthy() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         let body = r#"{"status":"healthy","version":"1.0.0"}"#;
         let head = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\nconnection: close";
-        let answer = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        let response = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
         while let Ok((mut stream, _)) = listener.accept().await {
             let _ = stream.read(&mut [0; 4_096]).await;
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let _ = stream.write_all(response.as_bytes()).await;
         }
     });
-    let host = Host::of(&address);
+    let host = ExecutorFixture::with_database_at(&address);
     let probe = host.executor.probe(false, LONG).await;
-    assert!(probe.answers && !probe.database.healthy && probe.process.is_none());
-    let why = probe.unseen.clone().unwrap();
+    assert!(probe.reports_healthy && !probe.database.healthy && probe.process.is_none());
+    let why = probe.process_error.clone().unwrap();
     assert!(why.contains("no process running"), "{why}");
     let ledger = Ledger::new("n1".parse().unwrap());
-    let switch = Switch::new(State::Ready, "as before");
+    let switch = ReadinessSwitch::new(State::Ready, "as before");
     let sample = host.executor.sample(&ledger, &probe, &switch).await;
     assert!(
         sample.healthy,

@@ -12,162 +12,179 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::host_machine::With;
+use aegis_updates_core::host_machine::LaunchConfig;
 use aegis_updates_host::binary::{
     Running as Source, apply_binary, backup_current_binary, prepare, require_writable,
 };
 use aegis_updates_host::marker;
 use aegis_updates_host::process::{ProcessManager, proc};
 use aegis_updates_host::session::Owner;
-use aegis_updates_host::supervisor::{Desired, Status, write_allowed};
-use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_host::supervisor::{DesiredState, Status, write_allowed};
+use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::release::Recipe;
 use aegis_updates_testbed::support::wait::wait_until;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustix::process::Signal;
 use tokio::time::timeout;
 
-use crate::world::{Host, Mounted, kill};
+use crate::world::{TestHost, TmpfsMount, kill};
 
 #[tokio::test]
-async fn daemon_restarted_nothing_that_ends_the_supervisor_ends_the_database() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
-    let running = host.up().await;
+async fn signals_to_supervisor_leave_database_running() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let running = host.start().await;
     for signal in [Signal::HUP, Signal::TERM, Signal::INT, Signal::KILL] {
         let supervisor = host.status().await.supervisor_pid;
         let pid = rustix::process::Pid::from_raw(supervisor as i32).unwrap();
         rustix::process::kill_process(pid, signal).unwrap();
         if signal != Signal::HUP {
-            wait_until(PATIENCE, "the supervisor is gone", async || {
+            wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
                 proc::start_ticks(supervisor).is_none()
             })
             .await;
         }
         assert!(host.place.put("key", "value").await, "{signal:?}");
-        assert_eq!(host.up().await, running, "{signal:?}");
+        assert_eq!(host.start().await, running, "{signal:?}");
     }
     assert_eq!(host.status().await.restarts, 0);
 }
 
 /// Foreground mode is for containers, where all processes are killed when PID 1 exits.
 #[tokio::test]
-async fn a_supervisor_in_the_foreground_lets_the_database_save_and_the_next_one_starts_it() {
-    let mut host = Host::new(&Recipe::sound("1.0.0"));
+async fn foreground_supervisor_stops_database_gracefully() {
+    let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
     host.settings.foreground = true;
-    host.save();
-    let running = host.up().await;
+    host.save_settings();
+    let running = host.start().await;
     assert!(host.place.put("key", "value").await);
     let supervisor = host.status().await.supervisor_pid;
     let pid = rustix::process::Pid::from_raw(supervisor as i32).unwrap();
     rustix::process::kill_process(pid, Signal::TERM).unwrap();
-    wait_until(PATIENCE, "the supervisor is gone", async || {
+    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
         proc::start_ticks(supervisor).is_none()
     })
     .await;
-    assert_eq!(proc::start_ticks(running.life.pid), None, "stopped before");
-    host.up().await;
+    assert_eq!(
+        proc::start_ticks(running.identity.pid),
+        None,
+        "stopped before"
+    );
+    host.start().await;
     assert_eq!(host.place.read("key").await.as_deref(), Some("value"));
 }
 
 #[tokio::test]
-async fn new_arguments_arrive_and_arguments_of_a_release_go_back_with_it() {
-    let mut host = Host::new(&Recipe::sound("1.0.0"));
-    let old = host.up().await;
-    let told = |pid| proc::environment(pid).unwrap().get("ADDED").cloned();
+async fn launch_settings_apply_on_update_and_revert_on_rollback() {
+    let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let old = host.start().await;
+    let value = |pid| proc::environment(pid).unwrap().get("ADDED").cloned();
     host.settings
         .environment
         .insert("ADDED".to_owned(), "yes".to_owned());
-    host.save();
-    kill(old.life.pid);
-    let runs_again = |status: &Status| status.database.is_some_and(|life| life != old.life);
+    host.save_settings();
+    kill(old.identity.pid);
+    let runs_again = |status: &Status| {
+        status
+            .database
+            .is_some_and(|process| process != old.identity)
+    };
     let status = host.wait_status("it runs again", runs_again).await;
     assert_eq!(
-        told(status.database.unwrap().pid),
+        value(status.database.unwrap().pid),
         None,
         "an unplanned restart must not apply new settings"
     );
 
-    let release = host.mint(&Recipe::sound("1.1.0"), "release");
+    let release = host.build_release(&Recipe::healthy("1.1.0"), "release");
     let digest: Digest = release.sha256.parse().unwrap();
     let install_path = &host.settings.install_path;
     let backups = host.root.path().to_owned();
     let running = host.running().await;
-    let kept = backup_current_binary(Source::Process(running.life.pid), &backups);
-    let kept = kept.await.unwrap();
+    let backup = backup_current_binary(Source::Process(running.identity.pid), &backups);
+    let backup = backup.await.unwrap();
     for (path, digest, with, expected) in [
         (
             &release.path,
             digest,
-            With::Configured { plan: PlanId(1) },
+            LaunchConfig::Configured { plan: PlanId(1) },
             Some("yes"),
         ),
-        (&kept.path, kept.digest, With::Before { plan: None }, None),
+        (
+            &backup.path,
+            backup.digest,
+            LaunchConfig::Before { plan: None },
+            None,
+        ),
         (
             &release.path,
             digest,
-            With::Before { plan: None },
+            LaunchConfig::Before { plan: None },
             Some("yes"),
         ),
         (
-            &kept.path,
-            kept.digest,
-            With::Configured { plan: PlanId(1) },
+            &backup.path,
+            backup.digest,
+            LaunchConfig::Configured { plan: PlanId(1) },
             Some("yes"),
         ),
     ] {
         let ready = prepare(path, install_path, &digest).await.unwrap();
         apply_binary(&ready).await.unwrap();
-        host.manager.stop(PATIENCE, false).await.unwrap();
-        let life = host.manager.start(digest, with).await.unwrap();
-        assert_eq!(told(life.pid).as_deref(), expected, "{with:?}");
+        host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
+        let process = host.manager.start(digest, with).await.unwrap();
+        assert_eq!(value(process.pid).as_deref(), expected, "{with:?}");
     }
 }
 
 #[tokio::test]
-async fn apt_then_reboot_the_last_good_binary_serves_where_somebody_installed_another() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
-    let before = host.up().await;
+async fn last_good_binary_runs_after_external_install() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let before = host.start().await;
     let backups = host.settings.backups.clone();
     fs::create_dir(&backups).unwrap();
-    let running = Source::Process(before.life.pid);
+    let running = Source::Process(before.identity.pid);
     backup_current_binary(running, &backups).await.unwrap();
     write_allowed(&host.settings.data_dir, &[before.digest]).unwrap();
     fs::remove_file(&host.settings.install_path).unwrap();
-    let packaged = host.mint(&Recipe::sound("1.2.0"), "database");
+    let packaged = host.build_release(&Recipe::healthy("1.2.0"), "database");
     kill(host.status().await.supervisor_pid);
-    kill(before.life.pid);
+    kill(before.identity.pid);
     host.manager.ensure_supervisor().await.unwrap();
     host.place.wait_healthy().await;
     assert_eq!(host.running().await.digest, before.digest);
     let problem = host.status().await.problem.unwrap();
     assert!(problem.contains("aegis-updates node accept"), "{problem}");
-    assert_eq!(host.installed().to_string(), packaged.sha256);
+    assert_eq!(host.installed_digest().to_string(), packaged.sha256);
 
-    let accepted = [before.digest, host.installed()];
+    let accepted = [before.digest, host.installed_digest()];
     write_allowed(&host.settings.data_dir, &accepted).unwrap();
-    kill(host.running().await.life.pid);
-    let taken = |status: &Status| status.problem.is_none() && status.database.is_some();
-    host.wait_status("the accepted file runs", taken).await;
-    assert_eq!(host.running().await.digest, host.installed());
+    kill(host.running().await.identity.pid);
+    let is_accepted = |status: &Status| status.problem.is_none() && status.database.is_some();
+    host.wait_status("the accepted file runs", is_accepted)
+        .await;
+    assert_eq!(host.running().await.digest, host.installed_digest());
 }
 
 #[tokio::test]
-async fn a_database_comes_back_when_who_stopped_it_is_gone() {
-    let mut host = Host::new(&Recipe::sound("1.0.0"));
+async fn stopped_database_restarts_if_daemon_does_not_return() {
+    let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
     host.settings.back_after = Duration::from_millis(500);
-    host.save();
-    host.up().await;
-    host.manager.stop(PATIENCE, false).await.unwrap();
+    host.save_settings();
+    host.start().await;
+    host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
     let status = host.status().await;
-    assert_eq!((status.desired, status.database), (Desired::Down, None));
+    assert_eq!(
+        (status.desired, status.database),
+        (DesiredState::Down, None)
+    );
     host.wait_status("it is back", |status| status.database.is_some())
         .await;
 }
 
 /// The database gets the hard limit on open files and all of its configured supplementary groups.
 #[tokio::test]
-async fn open_files_and_second_group_are_given_to_the_database() {
-    let mut host = Host::new(&Recipe::sound("1.0.0"));
+async fn database_gets_file_limit_and_supplementary_groups() {
+    let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
     if !rustix::process::geteuid().is_root() {
         println!("skipped: needs root");
         return;
@@ -178,19 +195,19 @@ async fn open_files_and_second_group_are_given_to_the_database() {
         groups: vec![0, 4, 27],
     };
     host.settings.owner = Some(owner.clone());
-    host.save();
-    let running = host.up().await;
-    let (rights, open_files) = proc::rights(running.life.pid).unwrap();
+    host.save_settings();
+    let running = host.start().await;
+    let (rights, open_files) = proc::owner_and_file_limit(running.identity.pid).unwrap();
     assert_eq!(rights, owner);
-    let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
-    assert_eq!(open_files, most);
+    let hard_limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+    assert_eq!(open_files, hard_limit);
 }
 
 /// The daemon must distinguish an unwritable directory from another cluster's ownership marker.
 #[test]
-fn read_only_directory_a_directory_that_takes_no_file_is_told_from_a_foreign_one() {
+fn read_only_directory_is_not_an_ownership_conflict() {
     let directory = tempfile::tempdir().unwrap();
-    let mounted = Mounted::at(directory.path(), "ro");
+    let mounted = TmpfsMount::mount(directory.path(), "ro");
     if mounted.is_none() {
         return;
     }
@@ -204,22 +221,22 @@ fn read_only_directory_a_directory_that_takes_no_file_is_told_from_a_foreign_one
 /// A port can be bound with no owning process while the kernel tears down a killed database. The
 /// test reproduces this by leaving the listener in transit on a Unix socket.
 #[tokio::test]
-async fn a_port_that_no_process_holds_is_waited_for() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
+async fn start_waits_for_ownerless_port() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, host.place.port.number)).unwrap();
-    let (on_its_way, other_end) = UnixStream::pair().unwrap();
+    let (sender, other_end) = UnixStream::pair().unwrap();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     let sent = [listener.as_fd()];
     assert!(control.push(SendAncillaryMessage::ScmRights(&sent)));
-    let told = [IoSlice::new(b"x")];
-    sendmsg(&on_its_way, &told, &mut control, SendFlags::empty()).unwrap();
+    let value = [IoSlice::new(b"x")];
+    sendmsg(&sender, &value, &mut control, SendFlags::empty()).unwrap();
     drop(listener);
 
     let mut supervised = pin!(host.manager.ensure_supervisor());
     let early = timeout(Duration::from_millis(200), &mut supervised).await;
     assert!(early.is_err(), "the port is taken: {early:?}");
-    drop((on_its_way, other_end));
+    drop((sender, other_end));
     supervised.await.unwrap();
     host.place.wait_healthy().await;
 }

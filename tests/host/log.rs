@@ -8,32 +8,32 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::{Generation, NodeName, PlanId};
 use aegis_updates_core::fleet::intent::{Goal, Intent, Permit};
-use aegis_updates_core::fleet::node::Answered;
-use aegis_updates_core::fleet::observation::{Answer, Observation, Report};
+use aegis_updates_core::fleet::node::ReportedResult;
+use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
 use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::Applied;
+use aegis_updates_core::host_machine::AppliedState;
 use aegis_updates_core::plans::deadlines::Deadlines;
 use aegis_updates_host::adapter::Peer;
 use aegis_updates_host::binary::fetch::shared::Piece;
-use aegis_updates_host::link::{Link, ProposalError};
+use aegis_updates_host::link::{ClusterLink, ProposalError};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-pub struct Log {
-    applied: watch::Sender<Applied>,
+pub struct FakeCluster {
+    applied: watch::Sender<AppliedState>,
     changes: watch::Sender<u64>,
     pub reports: Mutex<Vec<Observation>>,
     pub permits: Mutex<Vec<Permit>>,
     /// The bytes that each sending member returns for any digest, in the order that the members are
     /// tried.
-    pub shares: Vec<(NodeName, Vec<u8>)>,
+    pub senders: Vec<(NodeName, Vec<u8>)>,
     /// The binaries that other members still store from earlier rolls.
-    pub kept: Vec<(NodeName, Vec<u8>)>,
+    pub stored_binaries: Vec<(NodeName, Vec<u8>)>,
 }
 
-impl Log {
+impl FakeCluster {
     pub fn new() -> Self {
-        let nothing = Applied {
+        let initial = AppliedState {
             generation: Generation::default(),
             intent: None,
             live: true,
@@ -46,17 +46,17 @@ impl Log {
             drain_over: false,
         };
         Self {
-            applied: watch::channel(nothing).0,
+            applied: watch::channel(initial).0,
             changes: watch::channel(0).0,
             reports: Mutex::default(),
             permits: Mutex::default(),
-            shares: Vec::new(),
-            kept: Vec::new(),
+            senders: Vec::new(),
+            stored_binaries: Vec::new(),
         }
     }
 
     /// Gives the host a new intent (its desired state), with no drain grace, settle or soak time.
-    pub fn intend(&self, goal: Goal) {
+    pub fn set_intent(&self, goal: Goal) {
         self.apply(|applied| {
             applied.generation = applied.generation.next();
             applied.intent = Some(Intent {
@@ -81,20 +81,20 @@ impl Log {
     }
 
     /// Waits for the host to report the result of its intent.
-    pub async fn answer(&self) -> Answer {
+    pub async fn wait_for_result(&self) -> IntentResult {
         let mut applied = self.applied.subscribe();
         let answered = applied.wait_for(|applied| applied.answered.is_some()).await;
         answered.unwrap().answered.clone().unwrap().answer
     }
 
-    fn apply(&self, change: impl FnOnce(&mut Applied)) {
+    fn apply(&self, change: impl FnOnce(&mut AppliedState)) {
         self.applied.send_modify(change);
         self.changes.send_modify(|index| *index += 1);
     }
 }
 
-impl Link for Log {
-    fn applied(&self) -> Option<Applied> {
+impl ClusterLink for FakeCluster {
+    fn applied(&self) -> Option<AppliedState> {
         Some(self.applied.borrow().clone())
     }
 
@@ -111,20 +111,25 @@ impl Link for Log {
             name: name.to_string(),
             address: String::new(),
         };
-        self.kept.iter().map(peer).collect()
+        self.stored_binaries.iter().map(peer).collect()
     }
 
     fn origins(&self) -> Vec<String> {
         vec!["file://".to_owned()]
     }
 
-    fn sender(&self, left_out: &[NodeName]) -> Option<NodeName> {
-        let mut names = self.shares.iter().map(|(name, _)| name);
-        names.find(|name| !left_out.contains(name)).cloned()
+    fn choose_source_peer(&self, excluded: &[NodeName]) -> Option<NodeName> {
+        let mut names = self.senders.iter().map(|(name, _)| name);
+        names.find(|name| !excluded.contains(name)).cloned()
     }
 
-    fn piece(&self, of: &NodeName, _: Digest, offset: u64) -> BoxFuture<'_, Result<Piece, String>> {
-        let mut shares = self.shares.iter().chain(&self.kept);
+    fn fetch_piece(
+        &self,
+        of: &NodeName,
+        _: Digest,
+        offset: u64,
+    ) -> BoxFuture<'_, Result<Piece, String>> {
+        let mut shares = self.senders.iter().chain(&self.stored_binaries);
         let found = shares.find(|(name, _)| name == of);
         let piece = found.map(|(_, bytes)| {
             let rest = bytes.get(offset as usize..).unwrap_or_default();
@@ -141,12 +146,12 @@ impl Link for Log {
         Duration::ZERO
     }
 
-    fn observe(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>> {
+    fn send_report(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>> {
         self.apply(|applied| {
             applied.sequence = observation.sequence;
             if let Report::Answered { answer, acted } = &observation.report {
                 applied.open.clear();
-                applied.answered = Some(Answered {
+                applied.answered = Some(ReportedResult {
                     answer: answer.clone(),
                     acted: *acted,
                 });
@@ -156,13 +161,13 @@ impl Link for Log {
         Box::pin(async { Ok(()) })
     }
 
-    fn permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>> {
+    fn request_permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>> {
         self.permits.lock().unwrap().push(permit.clone());
         self.apply(|applied| applied.open.push(permit));
         Box::pin(async { Ok(()) })
     }
 
-    fn sample(&self, _: Sample) -> BoxFuture<'_, ()> {
+    fn send_sample(&self, _: Sample) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 }

@@ -11,22 +11,24 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::host_machine::With;
+use aegis_updates_core::host_machine::LaunchConfig;
 use aegis_updates_host::binary::{apply_binary, prepare};
-use aegis_updates_host::process::keeper::{Keeper, keeper_of};
-use aegis_updates_host::process::{Life, Outside, Pm2, ProcessManager, Systemd, proc};
-use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_host::process::keeper::{DetectedManager, detect_manager};
+use aegis_updates_host::process::{
+    ExternalManager, Pm2, ProcessIdentity, ProcessManager, Systemd, proc,
+};
+use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::release::Recipe;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 
-use crate::world::{Host, kill};
+use crate::world::{TestHost, kill};
 
-const PM2: &str = "TESTED_PM2";
+const PM2_ENV: &str = "TESTED_PM2";
 /// Environment variable that passes the test directory to the copy of this binary inside the
 /// systemd namespace.
-const WITHIN: &str = "HOST_TEST_SYSTEMD";
+const SYSTEMD_DIR_ENV: &str = "HOST_TEST_SYSTEMD";
 
-fn ran(command: &mut Command) -> Output {
+fn run_checked(command: &mut Command) -> Output {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {output:?}");
     output
@@ -34,24 +36,24 @@ fn ran(command: &mut Command) -> Output {
 
 /// Swaps the binary as a roll does, then kills the database and waits for its manager to restart
 /// it.
-async fn is_swapped_and_comes_back(host: &Host, manager: &Outside) {
-    let running = async || manager.running().await.unwrap();
-    let first = wait_for(PATIENCE, "it is found", running).await;
+async fn assert_swap_and_crash_recovery(host: &TestHost, manager: &ExternalManager) {
+    let running = async || manager.find_process().await.unwrap();
+    let first = wait_for(NODE_TIMEOUT, "it is found", running).await;
     host.place.wait_healthy().await;
-    let managed = manager.managed().await;
+    let managed = manager.manager_status().await;
     let trouble = (&managed.drift, &managed.trouble, managed.is_held);
     assert_eq!(trouble, (&None, &None, false));
 
-    let release = host.mint(&Recipe::sound("1.1.0"), "release");
+    let release = host.build_release(&Recipe::healthy("1.1.0"), "release");
     let digest: Digest = release.sha256.parse().unwrap();
     let ready = prepare(&release.path, &host.settings.install_path, &digest);
     apply_binary(&ready.await.unwrap()).await.unwrap();
-    manager.stop(PATIENCE, false).await.unwrap();
+    manager.stop(NODE_TIMEOUT, false).await.unwrap();
     // A restarted daemon repeats the stop. It must not send a second signal, which would hit the
     // new process.
-    manager.stop(PATIENCE, false).await.unwrap();
+    manager.stop(NODE_TIMEOUT, false).await.unwrap();
     let second = manager
-        .start(digest, With::Configured { plan: PlanId(1) })
+        .start(digest, LaunchConfig::Configured { plan: PlanId(1) })
         .await
         .unwrap();
     assert_ne!(first, second);
@@ -59,25 +61,25 @@ async fn is_swapped_and_comes_back(host: &Host, manager: &Outside) {
     let health = host.place.health().await.unwrap().json();
     assert_eq!(health["version"], "1.1.0");
     let again = manager
-        .start(digest, With::Configured { plan: PlanId(1) })
+        .start(digest, LaunchConfig::Configured { plan: PlanId(1) })
         .await
         .unwrap();
     assert_eq!(again, second, "it was restarted once");
 
     kill(second.pid);
-    wait_until(PATIENCE, "its manager starts it again", async || {
-        running().await.is_some_and(|life| life != second)
+    wait_until(NODE_TIMEOUT, "its manager starts it again", async || {
+        running().await.is_some_and(|process| process != second)
     })
     .await;
 }
 
 #[tokio::test]
-async fn pm2_runs_it_a_database_under_pm2_stays_there() {
-    let Some(program) = std::env::var_os(PM2) else {
+async fn pm2_database_is_swapped_and_restarted() {
+    let Some(program) = std::env::var_os(PM2_ENV) else {
         println!("skipped: needs pm2, which `cargo xtask setup` installs where there is npm");
         return;
     };
-    let host = Host::new(&Recipe::sound("1.0.0"));
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let home = host.root.path().join("pm2");
     let pm2 = || {
         let directory = Path::new(&program).parent().unwrap().display().to_string();
@@ -95,31 +97,33 @@ async fn pm2_runs_it_a_database_under_pm2_stays_there() {
         .args(["--name", "db", "--interpreter", "none", "--"])
         .args(&host.settings.arguments)
         .envs(&host.settings.environment);
-    ran(&mut start);
+    run_checked(&mut start);
     let (path, port) = (&host.settings.install_path, host.place.port.number);
-    let pid = proc::serving(&path.into(), port).unwrap();
-    let found = Keeper::Pm2 {
+    let pid = proc::find_database(&path.into(), port).unwrap();
+    let found = DetectedManager::Pm2 {
         name: "db".to_owned(),
         home: home.clone(),
     };
-    assert_eq!(keeper_of(pid), found);
-    let kept = Pm2::new("db".to_owned(), home.clone());
-    let manager = Outside::new(kept, path.clone(), host.root.path());
-    is_swapped_and_comes_back(&host, &manager).await;
+    assert_eq!(detect_manager(pid), found);
+    let pm2_manager = Pm2::new("db".to_owned(), home.clone());
+    let manager = ExternalManager::new(pm2_manager, path.clone(), host.root.path());
+    assert_swap_and_crash_recovery(&host, &manager).await;
 
     // Once PM2 is dead, the database's output has no reader, and Aegis then drops client writes.
-    let life = manager.running().await.unwrap().unwrap();
-    let god = fs::read_to_string(home.join("pm2.pid")).unwrap();
-    kill(god.trim().parse().unwrap());
-    wait_until(PATIENCE, "the dead PM2 daemon is reported", async || {
-        manager.managed().await.trouble.is_some()
-    })
+    let process = manager.find_process().await.unwrap().unwrap();
+    let pm2_pid = fs::read_to_string(home.join("pm2.pid")).unwrap();
+    kill(pm2_pid.trim().parse().unwrap());
+    wait_until(
+        NODE_TIMEOUT,
+        "the dead PM2 daemon is reported",
+        async || manager.manager_status().await.trouble.is_some(),
+    )
     .await;
-    assert!(life.is_running());
-    kill(life.pid);
+    assert!(process.is_running());
+    kill(process.pid);
     let is_not_started = "a PM2 that was ended is not started by a question";
-    wait_until(PATIENCE, is_not_started, async || {
-        manager.running().await.is_err()
+    wait_until(NODE_TIMEOUT, is_not_started, async || {
+        manager.find_process().await.is_err()
     })
     .await;
 }
@@ -138,13 +142,13 @@ export container=other SYSTEMD_UNIT_PATH="$DIRECTORY/units:/lib/systemd/system:"
 exec /lib/systemd/systemd --system --unit=tested.target --log-target=null
 "#;
 
-fn below(pid: u32) -> Option<u32> {
+fn child_of(pid: u32) -> Option<u32> {
     let mut all = proc::processes().ok()?.into_iter();
     all.find(|child| proc::parent(*child) == Some(pid))
 }
 
 #[tokio::test]
-async fn a_database_under_systemd_stays_there() {
+async fn systemd_database_is_swapped_and_restarted() {
     let directory = tempfile::tempdir().unwrap();
     let units = directory.path().join("units");
     fs::create_dir(&units).unwrap();
@@ -165,21 +169,21 @@ async fn a_database_under_systemd_stays_there() {
         return;
     };
     let outer = unshared.id();
-    let within = |words: &[&str]| {
-        let init = below(outer)?;
+    let run_in_namespace = |args: &[&str]| {
+        let init = child_of(outer)?;
         let mut command = Command::new("nsenter");
         command.args(["--target", &init.to_string()]);
         command.args(["--mount", "--pid", "--uts", "--ipc", "--cgroup", "--"]);
-        command.args(words).env(WITHIN, directory.path());
+        command.args(args).env(SYSTEMD_DIR_ENV, directory.path());
         // The default temporary directory is read-only inside the namespace.
         command.env("TMPDIR", directory.path());
         command.output().ok()
     };
     let is_up = || {
-        let asked = within(&["systemctl", "is-active", "tested.target"]);
-        asked.is_some_and(|asked| asked.status.success())
+        let output = run_in_namespace(&["systemctl", "is-active", "tested.target"]);
+        output.is_some_and(|output| output.status.success())
     };
-    let end = tokio::time::Instant::now() + PATIENCE;
+    let end = tokio::time::Instant::now() + NODE_TIMEOUT;
     while !is_up() {
         let ended = unshared.try_wait().unwrap().is_some();
         if ended || tokio::time::Instant::now() > end {
@@ -198,22 +202,25 @@ async fn a_database_under_systemd_stays_there() {
         "--ignored",
         "--nocapture",
     ];
-    let ran = within(&arguments).unwrap();
+    let run_checked = run_in_namespace(&arguments).unwrap();
     unshared.kill().unwrap();
     unshared.wait().unwrap();
-    let said = String::from_utf8_lossy(&ran.stdout);
-    assert!(ran.status.success() && said.contains("1 passed"), "{ran:?}");
+    let output_text = String::from_utf8_lossy(&run_checked.stdout);
+    assert!(
+        run_checked.status.success() && output_text.contains("1 passed"),
+        "{run_checked:?}"
+    );
 }
 
 /// Covers the `Restart=` policies `always`, `on-failure` and `no`.
 #[tokio::test]
 #[ignore = "a copy of this test runs it below a systemd of its own"]
 async fn below_systemd() {
-    let Some(directory) = std::env::var_os(WITHIN) else {
+    let Some(directory) = std::env::var_os(SYSTEMD_DIR_ENV) else {
         return;
     };
     for restart in ["always", "on-failure", "no"] {
-        let host = Host::new(&Recipe::sound("1.0.0"));
+        let host = TestHost::new(&Recipe::healthy("1.0.0"));
         let unit = format!("db-{restart}.service");
         let (path, port) = (&host.settings.install_path, host.place.port.number);
         let variables = host.settings.environment.iter();
@@ -225,27 +232,30 @@ async fn below_systemd() {
             variables.collect::<String>()
         );
         fs::write(Path::new(&directory).join("units").join(&unit), text).unwrap();
-        ran(Command::new("systemctl").arg("daemon-reload"));
-        ran(Command::new("systemctl").args(["start", &unit]));
+        run_checked(Command::new("systemctl").arg("daemon-reload"));
+        run_checked(Command::new("systemctl").args(["start", &unit]));
         host.place.wait_healthy().await;
-        let pid = proc::serving(&path.into(), port).unwrap();
-        assert_eq!(keeper_of(pid), Keeper::Systemd { unit: unit.clone() });
-        let manager = Outside::new(Systemd::new(&unit), path.clone(), host.root.path());
+        let pid = proc::find_database(&path.into(), port).unwrap();
+        assert_eq!(
+            detect_manager(pid),
+            DetectedManager::Systemd { unit: unit.clone() }
+        );
+        let manager = ExternalManager::new(Systemd::new(&unit), path.clone(), host.root.path());
         if restart == "no" {
-            let life = Life::of(pid).unwrap();
-            let digest = host.installed();
-            manager.stop(PATIENCE, false).await.unwrap();
+            let process = ProcessIdentity::from_pid(pid).unwrap();
+            let digest = host.installed_digest();
+            manager.stop(NODE_TIMEOUT, false).await.unwrap();
             let next = manager
-                .start(digest, With::Configured { plan: PlanId(1) })
+                .start(digest, LaunchConfig::Configured { plan: PlanId(1) })
                 .await
                 .unwrap();
-            assert_ne!(next, life);
+            assert_ne!(next, process);
         } else {
-            is_swapped_and_comes_back(&host, &manager).await;
+            assert_swap_and_crash_recovery(&host, &manager).await;
         }
-        ran(Command::new("systemctl").args(["stop", &unit]));
-        let managed = manager.managed().await;
-        assert_eq!(manager.running().await.unwrap(), None);
+        run_checked(Command::new("systemctl").args(["stop", &unit]));
+        let managed = manager.manager_status().await;
+        assert_eq!(manager.find_process().await.unwrap(), None);
         assert!(managed.name.contains(&unit));
     }
 }
@@ -253,29 +263,29 @@ async fn below_systemd() {
 /// The packaged unit must meet the `systemd-analyze security` threshold and contain no unknown
 /// keys.
 #[test]
-fn the_shipped_unit_is_sound_and_strict() {
+fn shipped_systemd_unit_is_valid_and_hardened() {
     let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/systemd/aegis-updates.service");
     let mut analyze = Command::new("systemd-analyze");
     analyze.args(["security", "--offline=true", "--threshold=26"]);
-    let Ok(judged) = analyze.arg(&unit).output() else {
+    let Ok(output) = analyze.arg(&unit).output() else {
         println!("skipped: needs systemd-analyze");
         return;
     };
-    assert!(judged.status.success(), "{judged:?}");
+    assert!(output.status.success(), "{output:?}");
     let verified = Command::new("systemd-analyze")
         .arg("verify")
         .arg(&unit)
         .output();
-    let said = String::from_utf8_lossy(&verified.unwrap().stderr).into_owned();
+    let output_text = String::from_utf8_lossy(&verified.unwrap().stderr).into_owned();
     assert!(
-        !said.contains("Unknown") && !said.contains("Failed"),
-        "{said}"
+        !output_text.contains("Unknown") && !output_text.contains("Failed"),
+        "{output_text}"
     );
 }
 
 /// Validates the other files in `deploy/` with the programs that they configure.
 #[test]
-fn shipped_configurations_are_read_by_their_programs() {
+fn shipped_configurations_are_valid() {
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
     let directory = tempfile::tempdir().unwrap();
     let nginx = directory.path().join("nginx.conf");
@@ -309,7 +319,7 @@ fn shipped_configurations_are_read_by_their_programs() {
         ),
     ] {
         match Command::new(program).args(arguments).output() {
-            Ok(judged) => assert!(judged.status.success(), "{program}: {judged:?}"),
+            Ok(output) => assert!(output.status.success(), "{program}: {output:?}"),
             Err(_) => println!("skipped: needs {program}"),
         }
     }
@@ -318,17 +328,17 @@ fn shipped_configurations_are_read_by_their_programs() {
 /// Each container's command line must parse, so the only error is the missing configuration (exit
 /// code 78).
 #[test]
-fn shipped_containers_start_the_program_as_it_is() {
+fn shipped_container_commands_parse() {
     let compose = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/container/compose.yaml");
     let compose = std::fs::read_to_string(compose).unwrap();
     let compose: serde_json::Value = serde_yaml_ng::from_str(&compose).unwrap();
     let services = compose["services"].as_object().unwrap();
     assert_eq!(services.len(), 2);
     for (name, service) in services {
-        let words = service["command"].as_array().unwrap();
-        let words = words.iter().map(|word| word.as_str().unwrap());
+        let args = service["command"].as_array().unwrap();
+        let args = args.iter().map(|arg| arg.as_str().unwrap());
         let done = Command::new(env!("CARGO_BIN_EXE_aegis-updates"))
-            .args(words)
+            .args(args)
             .args(["--config", "/nowhere/config.toml"])
             .output()
             .unwrap();

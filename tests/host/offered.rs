@@ -3,37 +3,41 @@
 
 use aegis_updates_core::releases::manifest::Manifest;
 use aegis_updates_core::releases::repository::Repository;
-use aegis_updates_host::trust::make::Workshop;
+use aegis_updates_host::trust::make::LocalRepository;
 use semver::Version;
 
-use super::threats::{NOW, World, YEAR, binary, manifest};
+use super::threats::{NOW, RepositoryFixture, YEAR, binary, manifest};
 
 /// A host still accepts a superseded release, so that it can finish an update in progress.
 #[tokio::test]
-async fn superseded_what_another_takes_the_place_of_is_offered_to_nobody() {
-    let world = World::new().await;
+async fn superseded_release_is_not_offered() {
+    let fixture = RepositoryFixture::new().await;
     for version in ["1.1.0", "1.2.0"] {
-        world.sign("repository", &manifest(version)).await;
+        fixture.sign("repository", &manifest(version)).await;
     }
-    let offered = async || world.kept().await.metadata.offers[0].version.to_string();
+    let offered = async || {
+        fixture.stored_repository().await.metadata.offers[0]
+            .version
+            .to_string()
+    };
     assert_eq!(offered().await, "1.2.0");
-    let workshop = Workshop::new(world.path("repository"));
-    let keys = [world.key("repository")];
+    let editor = LocalRepository::new(fixture.path("repository"));
+    let keys = [fixture.key("repository")];
     let supersede = async |version: &str, by: &str| {
         let (version, by) = (version.parse().unwrap(), by.parse().unwrap());
-        workshop.supersede(&version, &by, &keys, YEAR).await
+        editor.supersede(&version, &by, &keys, YEAR).await
     };
     assert!(supersede("1.2.0", "1.2.0").await.is_err());
     assert!(supersede("1.2.0", "9.9.9").await.is_err());
     supersede("1.2.0", "1.1.0").await.unwrap();
     assert_eq!(offered().await, "1.1.0");
-    assert_eq!(world.admits(&binary("1.2.0")).await, Ok(()));
+    assert_eq!(fixture.verify_binary(&binary("1.2.0")).await, Ok(()));
 }
 
 /// A cluster that is too old for the newest release is offered the intermediate one.
 #[tokio::test]
-async fn a_release_that_asks_for_another_before_it_is_offered_after_that_one() {
-    let world = World::new().await;
+async fn required_intermediate_release_is_offered() {
+    let fixture = RepositoryFixture::new().await;
     for (version, from) in [
         ("1.1.0", None),
         ("1.2.0", Some("1.1.0")),
@@ -43,9 +47,9 @@ async fn a_release_that_asks_for_another_before_it_is_offered_after_that_one() {
             upgrades_from: from.map(|from| from.parse().unwrap()),
             ..manifest(version)
         };
-        world.sign("repository", &manifest).await;
+        fixture.sign("repository", &manifest).await;
     }
-    let offers = world.kept().await.metadata.offers;
+    let offers = fixture.stored_repository().await.metadata.offers;
     let offers: Vec<_> = offers
         .iter()
         .map(|offer| offer.version.to_string())
@@ -53,32 +57,32 @@ async fn a_release_that_asks_for_another_before_it_is_offered_after_that_one() {
     assert_eq!(offers, ["1.3.0", "1.1.0"]);
 
     // This holds even if the intermediate release is superseded.
-    let workshop = Workshop::new(world.path("repository"));
+    let editor = LocalRepository::new(fixture.path("repository"));
     let (old, by) = (Version::new(1, 1, 0), Version::new(1, 3, 0));
-    let keys = [world.key("repository")];
-    let superseded = workshop.supersede(&old, &by, &keys, YEAR);
+    let keys = [fixture.key("repository")];
+    let superseded = editor.supersede(&old, &by, &keys, YEAR);
     superseded.await.unwrap();
-    let read = world
-        .read_at(&world.pinned("repository"), NOW)
+    let read = fixture
+        .read_at(&fixture.pinned("repository"), NOW)
         .await
         .unwrap();
     assert_eq!(read.metadata.offers.len(), 2);
     let step = read.find(&old).unwrap();
-    assert!(read.may_begin(step, ["1.0.0"].into_iter()).is_ok());
-    assert!(read.may_begin(step, ["1.1.0"].into_iter()).is_err());
+    assert!(read.check_can_start(step, ["1.0.0"].into_iter()).is_ok());
+    assert!(read.check_can_start(step, ["1.1.0"].into_iter()).is_err());
 }
 
 /// Clusters in the cohort get the release first. The others are still offered the previous one.
 #[tokio::test]
-async fn a_release_for_one_cohort_stands_in_nobody_s_way() {
-    let world = World::new().await;
-    world.sign("repository", &manifest("1.1.0")).await;
+async fn cohort_release_is_offered_only_to_its_cohort() {
+    let fixture = RepositoryFixture::new().await;
+    fixture.sign("repository", &manifest("1.1.0")).await;
     let early = Manifest {
         cohort: Some("early".to_owned()),
         not_before: Some("2026-12-24T02:00:00Z".to_owned()),
         ..manifest("1.2.0")
     };
-    world.sign("repository", &early).await;
+    fixture.sign("repository", &early).await;
     let offered = |cohorts: &[&str], repository: &Repository| {
         let cohorts = cohorts.iter().map(|name| (*name).to_owned()).collect();
         let of_these = Repository {
@@ -91,26 +95,28 @@ async fn a_release_for_one_cohort_stands_in_nobody_s_way() {
         let from = advice.and_then(|advice| advice.not_before_wall_ms);
         (newest.version.to_string(), from)
     };
-    let known = world.kept().await;
+    let known = fixture.stored_repository().await;
     assert_eq!(offered(&[], &known), ("1.1.0".to_owned(), None));
     let from = Some(1_798_077_600_000);
     assert_eq!(offered(&["early"], &known), ("1.2.0".to_owned(), from));
     // Re-signing the release without a cohort offers it to every cluster.
-    world.sign("repository", &manifest("1.2.0")).await;
+    fixture.sign("repository", &manifest("1.2.0")).await;
     assert_eq!(
-        offered(&[], &world.kept().await),
+        offered(&[], &fixture.stored_repository().await),
         ("1.2.0".to_owned(), None)
     );
 }
 
 /// An air-gapped cluster receives the metadata as copied files.
 #[tokio::test]
-async fn a_copy_of_the_newest_metadata_is_enough() {
-    let world = World::new().await;
+async fn copied_metadata_is_verified_offline() {
+    let fixture = RepositoryFixture::new().await;
     for version in ["1.1.0", "1.2.0"] {
-        world.sign("repository", &manifest(version)).await;
+        fixture.sign("repository", &manifest(version)).await;
     }
-    let files = Workshop::new(world.path("repository")).newest().unwrap();
+    let files = LocalRepository::new(fixture.path("repository"))
+        .newest_metadata()
+        .unwrap();
     let names: Vec<&str> = files.keys().map(String::as_str).collect();
     let expected = [
         "1.root.json",
@@ -119,19 +125,19 @@ async fn a_copy_of_the_newest_metadata_is_enough() {
         "timestamp.json",
     ];
     assert_eq!(names, expected);
-    let read = world.brought(files.clone()).await.unwrap();
+    let read = fixture.read_copied(files.clone()).await.unwrap();
     assert_eq!(read.releases.len(), 3);
     let forged = files.into_iter().map(|(name, text)| {
         let text = text.replace("1.2.0", "1.2.1");
         (name, text)
     });
-    assert!(world.brought(forged.collect()).await.is_err());
+    assert!(fixture.read_copied(forged.collect()).await.is_err());
 }
 
 /// Re-adding a release to offer it to all clusters must not drop flags such as `back_up_data`.
 #[tokio::test]
-async fn what_makes_a_release_dangerous_stays_said_when_it_is_signed_anew() {
-    let world = World::new().await;
+async fn re_signing_preserves_safety_flags() {
+    let fixture = RepositoryFixture::new().await;
     let dangerous = Manifest {
         back_up_data: true,
         hard_fork: true,
@@ -143,9 +149,9 @@ async fn what_makes_a_release_dangerous_stays_said_when_it_is_signed_anew() {
             .into(),
         ..manifest("1.1.0")
     };
-    world.sign("repository", &dangerous).await;
-    world.sign("repository", &manifest("1.1.0")).await;
-    let read = world.read_at(&world.pinned("repository"), NOW).await;
+    fixture.sign("repository", &dangerous).await;
+    fixture.sign("repository", &manifest("1.1.0")).await;
+    let read = fixture.read_at(&fixture.pinned("repository"), NOW).await;
     let releases = read.unwrap().releases;
     let signed = releases[0].manifest.clone();
     let mut critical = dangerous.critical.clone();
@@ -160,32 +166,32 @@ async fn what_makes_a_release_dangerous_stays_said_when_it_is_signed_anew() {
 
 /// If two versions shared a binary, revoking one would revoke both.
 #[tokio::test]
-async fn one_program_is_one_version_however_it_is_packed() {
-    let world = World::new().await;
+async fn same_binary_cannot_have_two_versions() {
+    let fixture = RepositoryFixture::new().await;
     let program = Some(binary("1.0.0").digest);
     let packed = Manifest {
         program,
         ..manifest("1.2.0")
     };
-    let refused = world.signed("repository", &packed).await.unwrap_err();
+    let refused = fixture.try_sign("repository", &packed).await.unwrap_err();
     assert!(refused.contains("already signed as 1.0.0"), "{refused}");
     // Re-signing the same version to add the omitted binary digest is allowed.
     let packed = Manifest {
         program,
         ..manifest("1.0.0")
     };
-    world.sign("repository", &packed).await;
+    fixture.sign("repository", &packed).await;
 }
 
 #[tokio::test]
-async fn an_irreversible_release_is_skipped_only_for_one_that_says_the_same() {
-    let world = World::new().await;
+async fn only_an_irreversible_release_may_skip_another() {
+    let fixture = RepositoryFixture::new().await;
     for (version, irreversible, from) in [
         ("1.1.0", true, None),
         ("1.2.0", false, Some(Version::new(1, 1, 0))),
         ("1.3.0", true, None),
     ] {
-        world
+        fixture
             .sign(
                 "repository",
                 &Manifest {
@@ -194,6 +200,9 @@ async fn an_irreversible_release_is_skipped_only_for_one_that_says_the_same() {
                 },
             )
             .await;
-        assert_eq!(world.kept().await.metadata.offers[0].upgrades_from, from);
+        assert_eq!(
+            fixture.stored_repository().await.metadata.offers[0].upgrades_from,
+            from
+        );
     }
 }

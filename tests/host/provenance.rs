@@ -4,72 +4,72 @@
 use std::fs;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::releases::certificate::{Certificate, encoded};
+use aegis_updates_core::releases::certificate::{Certificate, pre_auth_encoding};
 use aegis_updates_core::releases::manifest::Manifest;
 use aegis_updates_core::releases::provenance::Provenance;
-use aegis_updates_host::binary::Reach;
+use aegis_updates_host::binary::FetchConfig;
 use aegis_updates_host::trust::keys::signature;
 use serde_json::json;
 
-use super::certified::{SOURCE, judged, word, world};
-use super::threats::{World, binary, manifest};
+use super::certified::{SOURCE, certificate, fixture, verdict};
+use super::threats::{RepositoryFixture, binary, manifest};
 
 #[tokio::test]
-async fn the_id_and_the_builders_must_fit_the_source_that_is_signed() {
-    let world = world().await;
-    let said = |commit: &str, of: &str| {
+async fn release_id_and_certificates_must_match_signed_source() {
+    let fixture = fixture().await;
+    let provenance_for = |commit: &str, version: &str| {
         let inputs = [("Cargo.lock".to_owned(), Digest::of(b"lock"))].into();
-        let product = manifest(of).product;
+        let product = manifest(version).product;
         Provenance::new(
             &product,
             SOURCE.0.to_owned(),
             commit.to_owned(),
             inputs,
-            &binary(of).digest,
+            &binary(version).digest,
         )
     };
-    let mut other_lock = said(SOURCE.1, "1.1.0");
+    let mut other_lock = provenance_for(SOURCE.1, "1.1.0");
     other_lock.inputs.clear();
     for (provenance, code) in [
-        (said(SOURCE.1, "1.1.0"), None),
-        (said(SOURCE.1, "1.0.0"), Some("other_release_id")),
+        (provenance_for(SOURCE.1, "1.1.0"), None),
+        (provenance_for(SOURCE.1, "1.0.0"), Some("other_release_id")),
         (other_lock, Some("other_release_id")),
-        (said("4e5f6a7b", "1.1.0"), Some("other_source")),
+        (provenance_for("4e5f6a7b", "1.1.0"), Some("other_source")),
     ] {
         let manifest = Manifest {
             provenance: Some(provenance),
             certificates: vec![
-                word(&world, "ci", "https://ci.example", "1.1.0").await,
-                word(&world, "lab", "https://lab.example", "1.1.0").await,
+                certificate(&fixture, "ci", "https://ci.example", "1.1.0").await,
+                certificate(&fixture, "lab", "https://lab.example", "1.1.0").await,
             ],
             ..manifest("1.1.0")
         };
-        world.sign("repository", &manifest).await;
-        let refused = world.admits(&binary("1.1.0")).await.err();
+        fixture.sign("repository", &manifest).await;
+        let refused = fixture.verify_binary(&binary("1.1.0")).await.err();
         assert_eq!(refused.as_ref().and_then(|why| why.split(':').next()), code);
     }
 }
 
 #[tokio::test]
-async fn a_host_may_run_only_what_its_operators_built_too() {
-    let world = World::new().await;
-    let list = world.path("rebuilt");
-    let world = world.configured(&Reach {
+async fn rebuilt_list_restricts_accepted_binaries() {
+    let fixture = RepositoryFixture::new().await;
+    let list = fixture.path("rebuilt");
+    let fixture = fixture.with_config(&FetchConfig {
         rebuilt: Some(list.clone()),
-        ..Reach::default()
+        ..FetchConfig::default()
     });
     let (signed, other) = (binary("1.0.0"), binary("0.9.0").digest);
     fs::write(&list, format!("{other}  1.0.0\n# {}\n", signed.digest)).unwrap();
-    let refused = world.admits(&signed).await.unwrap_err();
+    let refused = fixture.verify_binary(&signed).await.unwrap_err();
     assert!(refused.starts_with("not_rebuilt: "), "{refused}");
     fs::write(&list, format!("{}  1.0.0\r\n", signed.digest)).unwrap();
-    assert_eq!(world.admits(&signed).await, Ok(()));
+    assert_eq!(fixture.verify_binary(&signed).await, Ok(()));
 }
 
 /// Uses the structure of a GitHub Actions statement, with test values and a test key.
 #[tokio::test]
-async fn a_statement_in_the_form_of_a_public_build_service_counts() {
-    let world = world().await;
+async fn github_actions_statement_is_accepted() {
+    let fixture = fixture().await;
     let (source, commit) = SOURCE;
     let statement = json!({
         "_type": "https://in-toto.io/Statement/v1",
@@ -89,8 +89,8 @@ async fn a_statement_in_the_form_of_a_public_build_service_counts() {
         },
     });
     let payload = statement.to_string().into_bytes();
-    let signed = signature(&world.path("ci"), &encoded(&payload)).await;
+    let signed = signature(&fixture.path("ci"), &pre_auth_encoding(&payload)).await;
     let service = Certificate::signed(&payload, &signed.unwrap());
-    let lab = word(&world, "lab", "https://lab.example", "1.1.0").await;
-    assert_eq!(judged(&world, "1.1.0", vec![service, lab]).await, Ok(()));
+    let lab = certificate(&fixture, "lab", "https://lab.example", "1.1.0").await;
+    assert_eq!(verdict(&fixture, "1.1.0", vec![service, lab]).await, Ok(()));
 }

@@ -9,24 +9,24 @@ use aegis_updates_host::binary::{Error, stage_binary};
 use aegis_updates_host::lock::ExecutorLock;
 use aegis_updates_testbed::support::release::Recipe;
 
-fn help() -> Probe {
+fn help_probe() -> Probe {
     Probe::new(vec!["--help".to_owned()])
 }
 
 #[tokio::test]
-async fn a_sound_release_is_staged_and_probed() {
+async fn valid_release_is_staged_and_probed() {
     let directory = tempfile::tempdir().unwrap();
-    let release = Recipe::sound("1.1.0").mint(&directory.path().join("release"));
+    let release = Recipe::healthy("1.1.0").build(&directory.path().join("release"));
     let digest: Digest = release.sha256.parse().unwrap();
     let staged = stage_binary(&release.path, &digest).await.unwrap();
-    let lock = ExecutorLock::take(&directory.path().join("executor.lock")).unwrap();
-    help().run(&staged.path, Some(&lock)).await.unwrap();
+    let lock = ExecutorLock::try_acquire(&directory.path().join("executor.lock")).unwrap();
+    help_probe().run(&staged.path, Some(&lock)).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_truncated_release_and_one_for_another_machine_stop_at_staging() {
+async fn staging_rejects_truncated_and_wrong_architecture_binaries() {
     let directory = tempfile::tempdir().unwrap();
-    let release = Recipe::sound("1.1.0").mint(&directory.path().join("release"));
+    let release = Recipe::healthy("1.1.0").build(&directory.path().join("release"));
     let whole = fs::read(&release.path).unwrap();
     let path = directory.path().join("artifact");
 
@@ -54,16 +54,16 @@ async fn a_truncated_release_and_one_for_another_machine_stop_at_staging() {
 }
 
 #[tokio::test]
-async fn a_release_that_does_not_run_here_fails_the_probe() {
+async fn crashing_binary_fails_the_probe() {
     let directory = tempfile::tempdir().unwrap();
-    let release = Recipe::sound("1.1.0").mint(&directory.path().join("release"));
+    let release = Recipe::healthy("1.1.0").build(&directory.path().join("release"));
     let mut broken = fs::read(&release.path).unwrap();
     // Point the ELF entry point at an unmapped address. The file stays complete but cannot run.
     broken[24..32].copy_from_slice(&0x7fff_ffff_f000_u64.to_le_bytes());
     let path = directory.path().join("broken");
     fs::write(&path, &broken).unwrap();
     let staged = stage_binary(&path, &Digest::of(&broken)).await.unwrap();
-    let error = help().run(&staged.path, None).await.unwrap_err();
+    let error = help_probe().run(&staged.path, None).await.unwrap_err();
     assert!(
         matches!(&error, Error::ProbeFailed { outcome, .. } if outcome.contains("signal")),
         "{error}"

@@ -10,22 +10,22 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::host_machine::With;
+use aegis_updates_core::host_machine::LaunchConfig;
 use aegis_updates_host::binary::{
     Applied, Running as Source, apply_binary, backup_current_binary, prepare,
 };
-use aegis_updates_host::process::{Error, ProcessManager, connections, proc};
-use aegis_updates_host::supervisor::{Desired, Status, write_allowed};
-use aegis_updates_testbed::support::node::{PATIENCE, Place};
+use aegis_updates_host::process::{Error, ProcessManager, count_active_connections, proc};
+use aegis_updates_host::supervisor::{DesiredState, Status, write_allowed};
+use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
 use aegis_updates_testbed::support::release::Recipe;
 use aegis_updates_testbed::support::wait::wait_until;
 use tokio::time::Instant;
 
-use crate::world::{Host, Mounted, kill, manager_by};
+use crate::world::{TestHost, TmpfsMount, kill, manager_with_binary};
 
 #[tokio::test]
-async fn the_database_outlives_the_daemon_and_takes_writes_without_it() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
+async fn database_outlives_daemon_and_accepts_writes() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let mut daemon = host.start_as_daemon().await;
     host.place.wait_healthy().await;
     let before = host.running().await;
@@ -35,7 +35,10 @@ async fn the_database_outlives_the_daemon_and_takes_writes_without_it() {
         Some(supervisor),
         "a session of its own"
     );
-    assert_eq!(proc::session(before.life.pid), Some(before.life.pid));
+    assert_eq!(
+        proc::session(before.identity.pid),
+        Some(before.identity.pid)
+    );
     let mut writes = 0;
     for _ in 0..3 {
         daemon.kill().await.unwrap();
@@ -59,10 +62,10 @@ async fn the_database_outlives_the_daemon_and_takes_writes_without_it() {
 }
 
 #[tokio::test]
-async fn it_gets_a_clean_environment_files_for_its_output_and_no_terminal() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
-    let running = host.up().await;
-    let path = format!("/proc/{}/environ", running.life.pid);
+async fn database_gets_clean_environment_and_log_file() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let running = host.start().await;
+    let path = format!("/proc/{}/environ", running.identity.pid);
     let environment = fs::read_to_string(path).unwrap();
     let mut names: Vec<_> = environment.split_terminator('\0').collect();
     names.sort_unstable();
@@ -75,21 +78,23 @@ async fn it_gets_a_clean_environment_files_for_its_output_and_no_terminal() {
         (1, host.settings.log.clone()),
         (2, host.settings.log.clone()),
     ] {
-        let link = format!("/proc/{}/fd/{descriptor}", running.life.pid);
+        let link = format!("/proc/{}/fd/{descriptor}", running.identity.pid);
         assert_eq!(fs::read_link(link).unwrap(), target);
     }
     assert!(!fs::read_to_string(&host.settings.log).unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn a_crash_is_followed_by_a_start_and_its_status_is_kept() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
-    let first = host.up().await;
+async fn crash_triggers_restart_and_records_exit_status() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let first = host.start().await;
     let killed = Instant::now();
-    kill(first.life.pid);
+    kill(first.identity.pid);
     let status = host
         .wait_status("it runs again", |status| {
-            status.database.is_some_and(|life| life != first.life)
+            status
+                .database
+                .is_some_and(|process| process != first.identity)
         })
         .await;
     assert!(
@@ -99,7 +104,7 @@ async fn a_crash_is_followed_by_a_start_and_its_status_is_kept() {
     let exit = status.last_exit.unwrap();
     assert_eq!(
         (exit.life, exit.signal, exit.code),
-        (first.life, Some(9), None)
+        (first.identity, Some(9), None)
     );
     assert_eq!(
         (status.restarts, status.crash_loop, exit.asked),
@@ -111,8 +116,8 @@ async fn a_crash_is_followed_by_a_start_and_its_status_is_kept() {
 /// A package upgrade replaces the `aegis-updates` binary, and the new daemon asks the supervisor to
 /// re-exec.
 #[tokio::test]
-async fn a_supervisor_becomes_the_newer_program_as_the_same_process() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
+async fn supervisor_re_execs_upgraded_binary() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let program = host.root.path().join("aegis-updates");
     let install = || {
         let newer = program.with_extension("new");
@@ -125,63 +130,78 @@ async fn a_supervisor_becomes_the_newer_program_as_the_same_process() {
         fs::metadata(&program).unwrap().ino()
     };
     install();
-    let manager = || manager_by(&program, &host.settings, host.place.port.number);
+    let manager = || manager_with_binary(&program, &host.settings, host.place.port.number);
     manager().ensure_supervisor().await.unwrap();
     host.place.wait_healthy().await;
     let (before, pid) = (host.running().await, host.status().await.supervisor_pid);
     let newest = install();
-    manager().tend().await.unwrap();
+    manager().ensure_manager_running().await.unwrap();
     let runs = || fs::metadata(format!("/proc/{pid}/exe")).map(|file| file.ino());
-    wait_until(PATIENCE, "the supervisor runs the new binary", async || {
-        runs().ok() == Some(newest)
-    })
+    wait_until(
+        NODE_TIMEOUT,
+        "the supervisor runs the new binary",
+        async || runs().ok() == Some(newest),
+    )
     .await;
     let status = host.wait_status("it answers again", |_| true).await;
     assert_eq!((status.supervisor_pid, host.running().await), (pid, before));
 
-    kill(before.life.pid);
-    let started = |status: &Status| status.database.is_some_and(|life| life != before.life);
+    kill(before.identity.pid);
+    let started = |status: &Status| {
+        status
+            .database
+            .is_some_and(|process| process != before.identity)
+    };
     let status = host.wait_status("the database runs again", started).await;
     let exit = status.last_exit.unwrap();
     assert_eq!(
         (exit.life, exit.signal),
-        (before.life, Some(9)),
+        (before.identity, Some(9)),
         "still its child"
     );
 }
 
 #[tokio::test]
-async fn a_stop_is_one_sigterm_and_nothing_starts_until_told() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
-    let first = host.up().await;
+async fn stop_is_idempotent_and_keeps_database_down() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let first = host.start().await;
     assert!(host.place.put("key", "value").await);
-    host.manager.stop(PATIENCE, false).await.unwrap();
-    host.manager.stop(PATIENCE, false).await.unwrap();
-    assert_eq!(host.manager.running().await.unwrap(), None);
+    host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
+    host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
+    assert_eq!(host.manager.find_process().await.unwrap(), None);
     let status = host.status().await;
     let exit = status.last_exit.clone().unwrap();
     assert_eq!((exit.code, exit.asked), (Some(0), true));
-    assert_eq!((status.desired, status.restarts), (Desired::Down, 0));
+    assert_eq!((status.desired, status.restarts), (DesiredState::Down, 0));
 
     // The database stays down even if the supervisor is killed and restarted.
     kill(status.supervisor_pid);
-    wait_until(PATIENCE, "the supervisor is gone", async || {
+    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
         proc::start_ticks(status.supervisor_pid).is_none()
     })
     .await;
     let status = host.manager.ensure_supervisor().await.unwrap();
-    assert_eq!((status.desired, status.database), (Desired::Down, None));
+    assert_eq!(
+        (status.desired, status.database),
+        (DesiredState::Down, None)
+    );
 
     let second = host
         .manager
-        .start(host.installed(), With::Configured { plan: PlanId(1) })
+        .start(
+            host.installed_digest(),
+            LaunchConfig::Configured { plan: PlanId(1) },
+        )
         .await
         .unwrap();
-    assert_eq!(host.running().await.digest, host.installed());
-    assert_ne!(second, first.life);
+    assert_eq!(host.running().await.digest, host.installed_digest());
+    assert_ne!(second, first.identity);
     let again = host
         .manager
-        .start(host.installed(), With::Configured { plan: PlanId(1) })
+        .start(
+            host.installed_digest(),
+            LaunchConfig::Configured { plan: PlanId(1) },
+        )
         .await
         .unwrap();
     assert_eq!(again, second, "started once");
@@ -190,9 +210,9 @@ async fn a_stop_is_one_sigterm_and_nothing_starts_until_told() {
 }
 
 #[tokio::test]
-async fn a_database_that_ignores_sigterm_is_not_killed_unless_configured() {
-    let mut host = Host::new(&Recipe::faulty("1.0.0", "ignore-term"));
-    let running = host.up().await;
+async fn stop_timeout_kills_only_if_configured() {
+    let mut host = TestHost::new(&Recipe::faulty("1.0.0", "ignore-term"));
+    let running = host.start().await;
     let error = host
         .manager
         .stop(Duration::from_millis(300), false)
@@ -203,19 +223,19 @@ async fn a_database_that_ignores_sigterm_is_not_killed_unless_configured() {
     let status = host.status().await;
     assert_eq!(
         (status.database, status.stopping),
-        (Some(running.life), true)
+        (Some(running.identity), true)
     );
     assert!(host.place.is_healthy().await);
 
     kill(status.supervisor_pid);
     host.settings.kill_after_stop_timeout = true;
-    host.save();
-    wait_until(PATIENCE, "the supervisor is gone", async || {
+    host.save_settings();
+    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
         proc::start_ticks(status.supervisor_pid).is_none()
     })
     .await;
     let status = host.manager.ensure_supervisor().await.unwrap();
-    assert_eq!(status.database, Some(running.life), "found again");
+    assert_eq!(status.database, Some(running.identity), "found again");
     host.manager
         .stop(Duration::from_millis(300), false)
         .await
@@ -225,12 +245,12 @@ async fn a_database_that_ignores_sigterm_is_not_killed_unless_configured() {
 }
 
 #[tokio::test]
-async fn a_killed_supervisor_loses_no_database() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
-    let running = host.up().await;
+async fn database_survives_killed_supervisor() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let running = host.start().await;
     let supervisor = host.status().await.supervisor_pid;
     kill(supervisor);
-    wait_until(PATIENCE, "the supervisor is gone", async || {
+    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
         proc::start_ticks(supervisor).is_none()
     })
     .await;
@@ -249,7 +269,7 @@ async fn a_killed_supervisor_loses_no_database() {
     // Without the state file, the process is still identified by its executable and arguments.
     kill(host.status().await.supervisor_pid);
     fs::remove_file(host.settings.data_dir.join("database.json")).unwrap();
-    wait_until(PATIENCE, "the second supervisor is gone", async || {
+    wait_until(NODE_TIMEOUT, "the second supervisor is gone", async || {
         host.manager.status().await.is_err()
     })
     .await;
@@ -261,30 +281,37 @@ async fn a_killed_supervisor_loses_no_database() {
 
 /// A directory blocks the state file's temporary path, so writes fail as they would on a full disk.
 #[tokio::test]
-async fn a_supervisor_that_cannot_write_goes_on_looking_after_the_database() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
-    let first = host.up().await;
+async fn supervisor_continues_when_state_file_is_unwritable() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let first = host.start().await;
     let supervisor = host.status().await.supervisor_pid;
-    let in_the_way = host.settings.data_dir.join(".database.json.writing");
-    fs::create_dir(&in_the_way).unwrap();
-    kill(first.life.pid);
-    let runs_again = |status: &Status| status.database.is_some_and(|life| life != first.life);
+    let blocker = host.settings.data_dir.join(".database.json.writing");
+    fs::create_dir(&blocker).unwrap();
+    kill(first.identity.pid);
+    let runs_again = |status: &Status| {
+        status
+            .database
+            .is_some_and(|process| process != first.identity)
+    };
     host.wait_status("it runs again", runs_again).await;
-    host.manager.stop(PATIENCE, false).await.unwrap();
+    host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
     host.manager
-        .start(host.installed(), With::Configured { plan: PlanId(1) })
+        .start(
+            host.installed_digest(),
+            LaunchConfig::Configured { plan: PlanId(1) },
+        )
         .await
         .unwrap();
     let running = host.running().await;
     assert_eq!(host.status().await.supervisor_pid, supervisor);
 
-    fs::remove_dir(&in_the_way).unwrap();
-    let note = host.settings.data_dir.join("database.json");
-    let pid = format!("\"pid\":{}", running.life.pid);
+    fs::remove_dir(&blocker).unwrap();
+    let state_file = host.settings.data_dir.join("database.json");
+    let pid = format!("\"pid\":{}", running.identity.pid);
     wait_until(
-        PATIENCE,
+        NODE_TIMEOUT,
         "the state file is eventually written",
-        async || fs::read_to_string(&note).is_ok_and(|text| text.contains(&pid)),
+        async || fs::read_to_string(&state_file).is_ok_and(|text| text.contains(&pid)),
     )
     .await;
 }
@@ -292,25 +319,25 @@ async fn a_supervisor_that_cannot_write_goes_on_looking_after_the_database() {
 /// The file system has inodes only for the settings, and none for the state file, the log or the
 /// socket.
 #[tokio::test]
-async fn a_supervisor_on_a_full_disk_starts_the_database_and_is_reached_later() {
-    let mut host = Host::new(&Recipe::sound("1.0.0"));
+async fn supervisor_starts_database_on_full_disk() {
+    let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
     let data_dir = host.settings.data_dir.clone();
-    host.mounted = Mounted::at(&data_dir, "nr_inodes=2");
+    host.mounted = TmpfsMount::mount(&data_dir, "nr_inodes=2");
     if host.mounted.is_none() {
         return;
     }
-    host.save();
+    host.save_settings();
     let manager = host.manager.clone();
-    let making = tokio::spawn(async move { manager.ensure_supervisor().await });
+    let starting = tokio::spawn(async move { manager.ensure_supervisor().await });
     host.place.wait_healthy().await;
     assert!(
         host.manager.status().await.is_err(),
         "there is no socket yet"
     );
-    std::mem::forget(Mounted::at(&data_dir, "remount,nr_inodes=100"));
+    std::mem::forget(TmpfsMount::mount(&data_dir, "remount,nr_inodes=100"));
     host.wait_status("it is reached", |status| status.database.is_some())
         .await;
-    making.await.unwrap().unwrap();
+    starting.await.unwrap().unwrap();
 
     fs::remove_file(data_dir.join("supervisor.sock")).unwrap();
     host.wait_status("it is reached again", |status| status.restarts == 0)
@@ -318,41 +345,43 @@ async fn a_supervisor_on_a_full_disk_starts_the_database_and_is_reached_later() 
 }
 
 #[tokio::test]
-async fn a_found_database_that_dies_is_started_again() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
-    let running = host.up().await;
+async fn adopted_database_is_restarted_after_crash() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let running = host.start().await;
     let supervisor = host.status().await.supervisor_pid;
     kill(supervisor);
-    wait_until(PATIENCE, "the supervisor is gone", async || {
+    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
         proc::start_ticks(supervisor).is_none()
     })
     .await;
     host.manager.ensure_supervisor().await.unwrap();
-    kill(running.life.pid);
+    kill(running.identity.pid);
     let status = host
         .wait_status("it runs again", |status| {
-            status.database.is_some_and(|life| life != running.life)
+            status
+                .database
+                .is_some_and(|process| process != running.identity)
         })
         .await;
     let exit = status.last_exit.unwrap();
     assert_eq!(
         (exit.life, exit.code, exit.signal),
-        (running.life, None, None)
+        (running.identity, None, None)
     );
 }
 
 #[tokio::test]
-async fn a_swap_under_a_running_database_takes_effect_with_stop_and_start_only() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
-    let old = host.up().await;
-    let release = host.mint(&Recipe::sound("1.1.0"), "release");
+async fn swap_takes_effect_only_after_restart() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let old = host.start().await;
+    let release = host.build_release(&Recipe::healthy("1.1.0"), "release");
     let digest: Digest = release.sha256.parse().unwrap();
     let install_path = &host.settings.install_path;
     let backups = host.root.path().to_owned();
-    let kept = backup_current_binary(Source::Process(old.life.pid), &backups)
+    let backup = backup_current_binary(Source::Process(old.identity.pid), &backups)
         .await
         .unwrap();
-    assert_eq!(kept.digest, old.digest);
+    assert_eq!(backup.digest, old.digest);
     let ready = prepare(&release.path, install_path, &digest).await.unwrap();
     assert_eq!(apply_binary(&ready).await.unwrap(), Applied::Renamed);
     assert_eq!(
@@ -362,15 +391,15 @@ async fn a_swap_under_a_running_database_takes_effect_with_stop_and_start_only()
     );
     assert!(host.place.is_healthy().await);
 
-    host.manager.stop(PATIENCE, false).await.unwrap();
+    host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
     let wrong = host
         .manager
-        .start(old.digest, With::Configured { plan: PlanId(1) })
+        .start(old.digest, LaunchConfig::Configured { plan: PlanId(1) })
         .await
         .unwrap_err();
     assert!(matches!(wrong, Error::NotAllowed { .. }), "{wrong}");
     host.manager
-        .start(digest, With::Configured { plan: PlanId(1) })
+        .start(digest, LaunchConfig::Configured { plan: PlanId(1) })
         .await
         .unwrap();
     assert_eq!(host.running().await.digest, digest);
@@ -380,21 +409,21 @@ async fn a_swap_under_a_running_database_takes_effect_with_stop_and_start_only()
         "1.1.0"
     );
 
-    let back = prepare(&kept.path, install_path, &kept.digest)
+    let back = prepare(&backup.path, install_path, &backup.digest)
         .await
         .unwrap();
     apply_binary(&back).await.unwrap();
-    host.manager.stop(PATIENCE, false).await.unwrap();
+    host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
     host.manager
-        .start(kept.digest, With::Before { plan: None })
+        .start(backup.digest, LaunchConfig::Before { plan: None })
         .await
         .unwrap();
     assert_eq!(host.running().await.digest, old.digest);
 }
 
 #[tokio::test]
-async fn only_an_allowed_binary_is_started_without_the_daemon() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
+async fn supervisor_starts_only_allowed_binaries() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
     write_allowed(&host.settings.data_dir, &[Digest::of(b"another release")]).unwrap();
     let status = host.manager.ensure_supervisor().await.unwrap();
     assert_eq!(status.database, None);
@@ -407,10 +436,10 @@ async fn only_an_allowed_binary_is_started_without_the_daemon() {
         status
             .problem
             .unwrap()
-            .contains(&host.installed().to_string())
+            .contains(&host.installed_digest().to_string())
     );
-    assert_eq!(host.manager.running().await.unwrap(), None);
-    write_allowed(&host.settings.data_dir, &[host.installed()]).unwrap();
+    assert_eq!(host.manager.find_process().await.unwrap(), None);
+    write_allowed(&host.settings.data_dir, &[host.installed_digest()]).unwrap();
     host.wait_status("the supervisor retries automatically", |status| {
         status.database.is_some()
     })
@@ -418,25 +447,25 @@ async fn only_an_allowed_binary_is_started_without_the_daemon() {
 }
 
 #[tokio::test]
-async fn a_crash_loop_raises_the_alarm_and_goes_on() {
-    let host = Host::new(&Recipe::faulty("1.0.0", "crash-at-start"));
+async fn crash_loop_is_reported_and_restarts_continue() {
+    let host = TestHost::new(&Recipe::faulty("1.0.0", "crash-at-start"));
     host.manager.ensure_supervisor().await.unwrap();
     let status = host
         .wait_status("the alarm", |status| status.crash_loop)
         .await;
-    assert_eq!(status.desired, Desired::Up);
+    assert_eq!(status.desired, DesiredState::Up);
     assert!(status.restarts >= 4, "{status:?}");
     assert!(!status.last_exit.unwrap().asked);
 }
 
 #[tokio::test]
-async fn somebody_elses_database_on_the_port_is_named_and_never_duplicated() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
-    let foreign = host.mint(&Recipe::sound("0.9.0"), "foreign");
-    let elsewhere = Place::new(host.root.path(), "foreign-node");
+async fn foreign_process_on_port_is_reported_and_left_running() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let foreign = host.build_release(&Recipe::healthy("0.9.0"), "foreign");
+    let elsewhere = NodeSetup::new(host.root.path(), "foreign-node");
     let mut arguments = elsewhere.arguments();
     arguments[1] = host.place.port.number.to_string();
-    let mut stranger = tokio::process::Command::new(&foreign.path)
+    let mut foreign_process = tokio::process::Command::new(&foreign.path)
         .args(arguments)
         .stdout(std::process::Stdio::null())
         .stderr(std::process::Stdio::null())
@@ -444,12 +473,12 @@ async fn somebody_elses_database_on_the_port_is_named_and_never_duplicated() {
         .spawn()
         .unwrap();
     host.place.wait_healthy().await;
-    match host.manager.tend().await.unwrap_err() {
+    match host.manager.ensure_manager_running().await.unwrap_err() {
         Error::ForeignDatabase {
             pid, executable, ..
         } => {
             let found = (pid, executable);
-            assert_eq!(found, (stranger.id(), Some(foreign.path.clone())));
+            assert_eq!(found, (foreign_process.id(), Some(foreign.path.clone())));
         }
         other => panic!("{other}"),
     }
@@ -458,34 +487,34 @@ async fn somebody_elses_database_on_the_port_is_named_and_never_duplicated() {
         "no supervisor was started"
     );
     assert!(
-        stranger.try_wait().unwrap().is_none(),
+        foreign_process.try_wait().unwrap().is_none(),
         "the foreign process is still running"
     );
 }
 
 #[tokio::test]
-async fn connections_to_the_database_are_counted_but_not_its_own() {
-    let host = Host::new(&Recipe::sound("1.0.0"));
-    host.up().await;
+async fn connection_count_excludes_the_daemon() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    host.start().await;
     let mut client = std::net::TcpStream::connect(host.place.port.address()).unwrap();
     // Start a request, because idle connections are not counted.
     client.write_all(b"GET / HTTP/1.1\r\n").unwrap();
     let port = host.place.port.number;
-    assert_eq!(connections(port).await.unwrap(), 0);
+    assert_eq!(count_active_connections(port).await.unwrap(), 0);
     // Hand the connection to another process.
     let mut other = std::process::Command::new("sleep")
         .arg("60")
         .stdin(std::os::fd::OwnedFd::from(client))
         .spawn()
         .unwrap();
-    wait_until(PATIENCE, "the one client is counted", async || {
-        connections(port).await.unwrap() == 1
+    wait_until(NODE_TIMEOUT, "the one client is counted", async || {
+        count_active_connections(port).await.unwrap() == 1
     })
     .await;
     other.kill().unwrap();
     other.wait().unwrap();
-    wait_until(PATIENCE, "no connection remains", async || {
-        connections(port).await.unwrap() == 0
+    wait_until(NODE_TIMEOUT, "no connection remains", async || {
+        count_active_connections(port).await.unwrap() == 0
     })
     .await;
 }

@@ -12,7 +12,7 @@ use aegis_updates_host::binary::{Applied, Error, apply_binary, discard, prepare,
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 /// A temporary directory with an installed binary and a staged replacement.
-struct Shop {
+struct SwapFixture {
     _directory: tempfile::TempDir,
     install_path: PathBuf,
     source: PathBuf,
@@ -21,7 +21,7 @@ struct Shop {
 const OLD: &[u8] = b"the old release";
 const NEW: &[u8] = b"the new release";
 
-impl Shop {
+impl SwapFixture {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let install_path = directory.path().join("database");
@@ -37,17 +37,17 @@ impl Shop {
     }
 
     /// Returns the path of the prepared file, next to the installed binary.
-    fn beside(&self) -> PathBuf {
+    fn prepared_path(&self) -> PathBuf {
         self.install_path
             .with_file_name(".database.aegis-updates-new")
     }
 }
 
 #[tokio::test]
-async fn the_new_file_has_the_installed_files_owner_mode_and_attributes() {
-    let shop = Shop::new();
+async fn swap_preserves_owner_mode_and_xattrs() {
+    let fixture = SwapFixture::new();
     let attributed = setxattr(
-        &shop.install_path,
+        &fixture.install_path,
         "user.origin",
         b"ops",
         XattrFlags::empty(),
@@ -55,46 +55,46 @@ async fn the_new_file_has_the_installed_files_owner_mode_and_attributes() {
     .is_ok();
     let root = rustix::process::geteuid().is_root();
     if root {
-        std::os::unix::fs::chown(&shop.install_path, Some(1234), Some(4321)).unwrap();
+        std::os::unix::fs::chown(&fixture.install_path, Some(1234), Some(4321)).unwrap();
     } else {
         println!("skipped in part: needs root to give a file to another user");
     }
     // Changing the owner clears the setuid bit, so this checks that the mode is set after the
     // owner.
-    fs::set_permissions(&shop.install_path, Permissions::from_mode(0o4750)).unwrap();
-    let before = fs::metadata(&shop.install_path).unwrap();
-    let ready = prepare(&shop.source, &shop.install_path, &Digest::of(NEW))
+    fs::set_permissions(&fixture.install_path, Permissions::from_mode(0o4750)).unwrap();
+    let before = fs::metadata(&fixture.install_path).unwrap();
+    let ready = prepare(&fixture.source, &fixture.install_path, &Digest::of(NEW))
         .await
         .unwrap();
     assert_eq!(
-        fs::read(&shop.install_path).unwrap(),
+        fs::read(&fixture.install_path).unwrap(),
         OLD,
         "nothing is swapped yet"
     );
     assert_eq!(apply_binary(&ready).await.unwrap(), Applied::Renamed);
-    let after = fs::metadata(&shop.install_path).unwrap();
-    assert_eq!(fs::read(&shop.install_path).unwrap(), NEW);
+    let after = fs::metadata(&fixture.install_path).unwrap();
+    assert_eq!(fs::read(&fixture.install_path).unwrap(), NEW);
     assert_eq!(after.mode(), before.mode());
     assert_eq!((after.uid(), after.gid()), (before.uid(), before.gid()));
     if attributed {
         let mut value = [0; 16];
-        let length = getxattr(&shop.install_path, "user.origin", &mut value).unwrap();
+        let length = getxattr(&fixture.install_path, "user.origin", &mut value).unwrap();
         assert_eq!(&value[..length], b"ops");
     } else {
         println!("skipped in part: this file system has no user attributes");
     }
-    assert!(!shop.beside().exists());
+    assert!(!fixture.prepared_path().exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_path_is_the_old_or_the_new_file_at_every_instant() {
-    let shop = Shop::new();
+async fn swap_is_atomic() {
+    let fixture = SwapFixture::new();
     let done = AtomicBool::new(false);
     let looks = std::thread::scope(|scope| {
         let prober = scope.spawn(|| {
             let (mut old, mut new) = (0, 0);
             while !done.load(Ordering::Relaxed) {
-                match fs::read(&shop.install_path).unwrap().as_slice() {
+                match fs::read(&fixture.install_path).unwrap().as_slice() {
                     OLD => old += 1,
                     NEW => new += 1,
                     other => panic!("a third file was seen: {} bytes", other.len()),
@@ -106,10 +106,10 @@ async fn the_path_is_the_old_or_the_new_file_at_every_instant() {
         tokio::task::block_in_place(|| {
             for round in 0..100 {
                 let bytes = if round % 2 == 0 { NEW } else { OLD };
-                fs::write(&shop.source, bytes).unwrap();
+                fs::write(&fixture.source, bytes).unwrap();
                 handle.block_on(async {
                     let digest = Digest::of(bytes);
-                    let ready = prepare(&shop.source, &shop.install_path, &digest)
+                    let ready = prepare(&fixture.source, &fixture.install_path, &digest)
                         .await
                         .unwrap();
                     apply_binary(&ready).await.unwrap();
@@ -126,56 +126,56 @@ async fn the_path_is_the_old_or_the_new_file_at_every_instant() {
 }
 
 #[tokio::test]
-async fn a_daemon_that_restarts_goes_on_from_what_lies_there() {
-    let shop = Shop::new();
+async fn swap_resumes_from_prepared_file() {
+    let fixture = SwapFixture::new();
     let digest = Digest::of(NEW);
-    let found = prepared(&shop.install_path, &digest).await.unwrap();
+    let found = prepared(&fixture.install_path, &digest).await.unwrap();
     assert!(found.is_none());
-    let ready = prepare(&shop.source, &shop.install_path, &digest)
+    let ready = prepare(&fixture.source, &fixture.install_path, &digest)
         .await
         .unwrap();
-    let found = prepared(&shop.install_path, &digest).await.unwrap();
+    let found = prepared(&fixture.install_path, &digest).await.unwrap();
     assert_eq!(found.map(|found| found.digest()), Some(digest));
-    let other = prepared(&shop.install_path, &Digest::of(OLD)).await;
+    let other = prepared(&fixture.install_path, &Digest::of(OLD)).await;
     assert!(other.unwrap().is_none());
     apply_binary(&ready).await.unwrap();
     assert_eq!(
         apply_binary(&ready).await.unwrap(),
         Applied::AlreadyInstalled
     );
-    assert_eq!(fs::read(&shop.install_path).unwrap(), NEW);
-    discard(&shop.install_path).await.unwrap();
+    assert_eq!(fs::read(&fixture.install_path).unwrap(), NEW);
+    discard(&fixture.install_path).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_node_that_is_put_back_keeps_its_old_file_and_nothing_beside_it() {
-    let shop = Shop::new();
-    prepare(&shop.source, &shop.install_path, &Digest::of(NEW))
+async fn discard_removes_prepared_file_and_keeps_installed() {
+    let fixture = SwapFixture::new();
+    prepare(&fixture.source, &fixture.install_path, &Digest::of(NEW))
         .await
         .unwrap();
-    discard(&shop.install_path).await.unwrap();
-    discard(&shop.install_path).await.unwrap();
-    assert!(!shop.beside().exists());
-    assert_eq!(fs::read(&shop.install_path).unwrap(), OLD);
+    discard(&fixture.install_path).await.unwrap();
+    discard(&fixture.install_path).await.unwrap();
+    assert!(!fixture.prepared_path().exists());
+    assert_eq!(fs::read(&fixture.install_path).unwrap(), OLD);
 }
 
 #[tokio::test]
-async fn a_source_with_other_bytes_is_never_prepared() {
-    let shop = Shop::new();
-    fs::write(&shop.source, b"flipped").unwrap();
-    let error = prepare(&shop.source, &shop.install_path, &Digest::of(NEW))
+async fn prepare_rejects_digest_mismatch() {
+    let fixture = SwapFixture::new();
+    fs::write(&fixture.source, b"flipped").unwrap();
+    let error = prepare(&fixture.source, &fixture.install_path, &Digest::of(NEW))
         .await
         .unwrap_err();
     assert!(matches!(error, Error::DigestMismatch { .. }), "{error}");
-    assert!(!shop.beside().exists());
+    assert!(!fixture.prepared_path().exists());
 }
 
 /// Covers what an attacker with write access to the directory could do between the check and the
 /// rename.
 #[tokio::test]
-async fn a_file_swapped_after_it_was_prepared_is_refused() {
-    type Trick = fn(&Path);
-    let tricks: [(&str, Trick); 7] = [
+async fn swap_rejects_tampered_prepared_file() {
+    type Tamper = fn(&Path);
+    let attacks: [(&str, Tamper); 7] = [
         ("other bytes in the same file", |path| {
             fs::write(path, b"evil").unwrap()
         }),
@@ -204,24 +204,24 @@ async fn a_file_swapped_after_it_was_prepared_is_refused() {
         }),
         ("gone", |path| fs::remove_file(path).unwrap()),
     ];
-    for (name, trick) in tricks {
-        let shop = Shop::new();
-        let ready = prepare(&shop.source, &shop.install_path, &Digest::of(NEW))
+    for (name, tamper) in attacks {
+        let fixture = SwapFixture::new();
+        let ready = prepare(&fixture.source, &fixture.install_path, &Digest::of(NEW))
             .await
             .unwrap();
-        trick(&shop.beside());
+        tamper(&fixture.prepared_path());
         let error = apply_binary(&ready).await.expect_err(name);
         assert_eq!(error.code(), "changed_underneath", "{name}: {error}");
-        assert_eq!(fs::read(&shop.install_path).unwrap(), OLD, "{name}");
+        assert_eq!(fs::read(&fixture.install_path).unwrap(), OLD, "{name}");
     }
 }
 
 #[tokio::test]
-async fn an_install_path_that_is_a_link_is_refused_by_name() {
-    let shop = Shop::new();
-    let link = shop.install_path.with_file_name("link");
-    symlink(&shop.install_path, &link).unwrap();
-    let error = prepare(&shop.source, &link, &Digest::of(NEW))
+async fn symlinked_install_path_is_rejected() {
+    let fixture = SwapFixture::new();
+    let link = fixture.install_path.with_file_name("link");
+    symlink(&fixture.install_path, &link).unwrap();
+    let error = prepare(&fixture.source, &link, &Digest::of(NEW))
         .await
         .unwrap_err();
     assert!(matches!(error, Error::NotPlain { .. }), "{error}");

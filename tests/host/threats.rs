@@ -16,11 +16,11 @@ use aegis_updates_core::releases::builders::Builders;
 use aegis_updates_core::releases::manifest::Manifest;
 use aegis_updates_core::releases::platform;
 use aegis_updates_core::releases::repository::{Metadata, Repository};
-use aegis_updates_host::binary::{Client, Reach};
-use aegis_updates_host::trust::files::Files;
+use aegis_updates_host::binary::{Client, FetchConfig};
+use aegis_updates_host::trust::files::MetadataSource;
 use aegis_updates_host::trust::keys::keygen;
-use aegis_updates_host::trust::make::Workshop;
-use aegis_updates_host::trust::{Error, Keyring, Read};
+use aegis_updates_host::trust::make::LocalRepository;
+use aegis_updates_host::trust::{Error, Keyring, VerifiedRepository};
 use semver::Version;
 use tempfile::TempDir;
 
@@ -30,7 +30,7 @@ pub const NOW: u64 = 1_000_000;
 
 /// A temporary directory of release repositories and keys, and the keyring of one host that
 /// verifies them.
-pub struct World {
+pub struct RepositoryFixture {
     directory: TempDir,
     pub keyring: Keyring,
 }
@@ -63,15 +63,15 @@ pub fn binary(version: &str) -> Binary {
     }
 }
 
-impl World {
+impl RepositoryFixture {
     /// Creates a repository named `repository` with release 1.0.0 signed.
     pub async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let keyring = Keyring::new(directory.path().join("host"), &Reach::default());
+        let keyring = Keyring::new(directory.path().join("host"), &FetchConfig::default());
         fs::create_dir(directory.path().join("host")).unwrap();
-        let world = Self { directory, keyring };
-        world.publish("repository").await;
-        world
+        let fixture = Self { directory, keyring };
+        fixture.create_repository("repository").await;
+        fixture
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -79,14 +79,14 @@ impl World {
     }
 
     /// Creates a repository with its own keys, and signs release 1.0.0 in it.
-    pub async fn publish(&self, name: &str) {
+    pub async fn create_repository(&self, name: &str) {
         let (root, key) = (self.path(&format!("{name}.root")), self.key(name));
         keygen(&root).unwrap();
         keygen(&key).unwrap();
-        let made = Workshop::new(self.path(name))
+        let created = LocalRepository::new(self.path(name))
             .init(&[root], 1, &[key], YEAR)
             .await;
-        made.unwrap();
+        created.unwrap();
         self.sign(name, &manifest("1.0.0")).await;
     }
 
@@ -95,23 +95,23 @@ impl World {
     }
 
     /// Replaces the host's configuration.
-    pub fn configured(self, reach: &Reach) -> Self {
+    pub fn with_config(self, config: &FetchConfig) -> Self {
         Self {
-            keyring: Keyring::new(self.path("host"), reach),
+            keyring: Keyring::new(self.path("host"), config),
             ..self
         }
     }
 
     /// Adds and signs a release. The binary's content is its version string.
     pub async fn sign(&self, name: &str, manifest: &Manifest) {
-        self.signed(name, manifest).await.unwrap();
+        self.try_sign(name, manifest).await.unwrap();
     }
 
-    pub async fn signed(&self, name: &str, manifest: &Manifest) -> Result<(), String> {
+    pub async fn try_sign(&self, name: &str, manifest: &Manifest) -> Result<(), String> {
         let file = self.path("program");
         fs::write(&file, manifest.version.to_string()).unwrap();
-        let workshop = Workshop::new(self.path(name));
-        workshop.add(&file, manifest, &[self.key(name)], YEAR).await
+        let editor = LocalRepository::new(self.path(name));
+        editor.add(&file, manifest, &[self.key(name)], YEAR).await
     }
 
     pub fn builders(&self) -> Builders {
@@ -130,7 +130,7 @@ impl World {
     /// Returns the settings that an administrator would pin: the root of `name`, and the URL of the
     /// default repository.
     pub fn pinned(&self, name: &str) -> Repository {
-        let root = Workshop::new(self.path(name)).root().unwrap();
+        let root = LocalRepository::new(self.path(name)).root_path().unwrap();
         Repository {
             url: format!("file://{}", self.path("repository").display()),
             product: "aegis-server".to_owned(),
@@ -141,23 +141,30 @@ impl World {
         }
     }
 
-    pub async fn read_at(&self, repository: &Repository, wall_ms: u64) -> Result<Read, Error> {
+    pub async fn read_at(
+        &self,
+        repository: &Repository,
+        wall_ms: u64,
+    ) -> Result<VerifiedRepository, Error> {
         let origins = Origins::parse(["file://"]).unwrap();
-        let client = Client::new(origins, &Reach::default(), Duration::from_secs(1)).unwrap();
+        let client = Client::new(origins, &FetchConfig::default(), Duration::from_secs(1)).unwrap();
         self.keyring
-            .newest(repository, Files::from(client), wall_ms)
+            .read_repository(repository, MetadataSource::from(client), wall_ms)
             .await
     }
 
     /// Verifies metadata that was supplied as copied files.
-    pub async fn brought(&self, files: BTreeMap<String, String>) -> Result<Read, Error> {
+    pub async fn read_copied(
+        &self,
+        files: BTreeMap<String, String>,
+    ) -> Result<VerifiedRepository, Error> {
         let repository = self.pinned("repository");
-        let files = Files::Kept(files.into());
-        self.keyring.newest(&repository, files, NOW).await
+        let files = MetadataSource::Kept(files.into());
+        self.keyring.read_repository(&repository, files, NOW).await
     }
 
     /// Reads the default repository and returns it as the cluster state would store it.
-    pub async fn kept(&self) -> Repository {
+    pub async fn stored_repository(&self) -> Repository {
         let repository = self.pinned("repository");
         let read = self.read_at(&repository, NOW).await.unwrap();
         Repository {
@@ -168,8 +175,8 @@ impl World {
 
     /// Reads a repository's metadata with a fresh keyring, which has no earlier state to compare.
     pub async fn metadata(&self, name: &str) -> Metadata {
-        let stranger = tempfile::tempdir().unwrap();
-        let keyring = Keyring::new(stranger.path().to_owned(), &Reach::default());
+        let fresh_dir = tempfile::tempdir().unwrap();
+        let keyring = Keyring::new(fresh_dir.path().to_owned(), &FetchConfig::default());
         let first = self.path(&format!("{name}/metadata/1.root.json"));
         let repository = Repository {
             url: format!("file://{}", self.path(name).display()),
@@ -177,72 +184,77 @@ impl World {
             ..self.pinned(name)
         };
         let origins = Origins::parse(["file://"]).unwrap();
-        let client = Client::new(origins, &Reach::default(), Duration::from_secs(1)).unwrap();
-        let read = keyring.newest(&repository, Files::from(client), NOW).await;
+        let client = Client::new(origins, &FetchConfig::default(), Duration::from_secs(1)).unwrap();
+        let read = keyring
+            .read_repository(&repository, MetadataSource::from(client), NOW)
+            .await;
         read.unwrap().metadata
     }
 
     /// Expects reading the default repository to fail, and returns `code: message`.
-    pub async fn refused(&self) -> String {
+    pub async fn read_error(&self) -> String {
         let read = self.read_at(&self.pinned("repository"), NOW).await;
-        told(&read.map(|read| read.releases).unwrap_err())
+        format_error(&read.map(|read| read.releases).unwrap_err())
     }
 
     /// Returns whether the host, running 0.9.0, accepts this binary.
-    pub async fn admits(&self, binary: &Binary) -> Result<(), String> {
-        let kept = self.kept().await;
+    pub async fn verify_binary(&self, binary: &Binary) -> Result<(), String> {
+        let stored = self.stored_repository().await;
         let admitted = self
             .keyring
-            .admits(binary, Some("0.9.0"), Some(&kept), NOW)
+            .verify_release(binary, Some("0.9.0"), Some(&stored), NOW)
             .await;
-        admitted.map(drop).map_err(|error| told(&error))
+        admitted.map(drop).map_err(|error| format_error(&error))
     }
 }
 
-fn told(error: &Error) -> String {
+fn format_error(error: &Error) -> String {
     format!("{}: {error}", error.code())
 }
 
 #[tokio::test]
-async fn arbitrary_install_only_what_was_signed_runs() {
-    let world = World::new().await;
-    assert_eq!(world.admits(&binary("1.0.0")).await, Ok(()));
-    let refused = world.admits(&binary("6.6.6")).await.unwrap_err();
+async fn unsigned_or_relabelled_binary_is_rejected() {
+    let fixture = RepositoryFixture::new().await;
+    assert_eq!(fixture.verify_binary(&binary("1.0.0")).await, Ok(()));
+    let refused = fixture.verify_binary(&binary("6.6.6")).await.unwrap_err();
     assert!(refused.starts_with("release_unsigned: "), "{refused}");
     // A signed binary under a newer version would look like an update although nothing changed.
     let renamed = Binary {
         version: "1.1.0".to_owned(),
         ..binary("1.0.0")
     };
-    let refused = world.admits(&renamed).await.unwrap_err();
+    let refused = fixture.verify_binary(&renamed).await.unwrap_err();
     assert!(refused.starts_with("other_version: "), "{refused}");
 }
 
 #[tokio::test]
-async fn a_root_of_its_own_a_hostile_member_replaces_the_repository_in_the_log() {
-    let world = World::new().await;
-    assert_eq!(world.admits(&binary("1.0.0")).await, Ok(()));
+async fn repository_with_foreign_root_is_rejected() {
+    let fixture = RepositoryFixture::new().await;
+    assert_eq!(fixture.verify_binary(&binary("1.0.0")).await, Ok(()));
     // The replacement is complete and validly signed, but with other keys.
-    world.publish("other").await;
-    world.sign("other", &manifest("6.6.6")).await;
-    world.copy("other", "repository");
-    let hostile = world.pinned("other");
-    let refused = world.read_at(&hostile, NOW).await.map(|read| read.releases);
+    fixture.create_repository("other").await;
+    fixture.sign("other", &manifest("6.6.6")).await;
+    fixture.copy("other", "repository");
+    let hostile = fixture.pinned("other");
+    let refused = fixture
+        .read_at(&hostile, NOW)
+        .await
+        .map(|read| read.releases);
     assert!(
         matches!(refused, Err(Error::Untrusted { .. })),
         "{refused:?}"
     );
     // A host without a root trusts the first one that it receives.
-    let fresh = Keyring::new(world.path("fresh"), &Reach::default());
-    fs::create_dir(world.path("fresh")).unwrap();
-    let world = World {
+    let fresh = Keyring::new(fixture.path("fresh"), &FetchConfig::default());
+    fs::create_dir(fixture.path("fresh")).unwrap();
+    let fixture = RepositoryFixture {
         keyring: fresh,
-        ..world
+        ..fixture
     };
-    assert!(world.read_at(&hostile, NOW).await.is_ok());
-    let none = world
+    assert!(fixture.read_at(&hostile, NOW).await.is_ok());
+    let none = fixture
         .keyring
-        .admits(&binary("6.6.6"), None, None, NOW)
+        .verify_release(&binary("6.6.6"), None, None, NOW)
         .await;
     assert!(
         none.is_ok(),
@@ -251,47 +263,47 @@ async fn a_root_of_its_own_a_hostile_member_replaces_the_repository_in_the_log()
 }
 
 #[tokio::test]
-async fn rollback_an_older_state_of_the_repository_is_shown() {
-    let world = World::new().await;
-    world.copy("repository", "older");
-    world.sign("repository", &manifest("1.1.0")).await;
-    assert_eq!(world.admits(&binary("1.1.0")).await, Ok(()));
-    world.copy("older", "repository");
-    let refused = world.refused().await;
+async fn metadata_rollback_attack_is_rejected() {
+    let fixture = RepositoryFixture::new().await;
+    fixture.copy("repository", "older");
+    fixture.sign("repository", &manifest("1.1.0")).await;
+    assert_eq!(fixture.verify_binary(&binary("1.1.0")).await, Ok(()));
+    fixture.copy("older", "repository");
+    let refused = fixture.read_error().await;
     assert!(refused.starts_with("metadata_older: "), "{refused}");
 }
 
 #[tokio::test]
-async fn freeze_metadata_that_has_ended_is_shown_for_ever() {
-    let world = World::new().await;
-    let pinned = world.pinned("repository");
-    let read = world.read_at(&pinned, NOW).await.unwrap();
+async fn freeze_attack_with_expired_metadata_is_rejected() {
+    let fixture = RepositoryFixture::new().await;
+    let pinned = fixture.pinned("repository");
+    let read = fixture.read_at(&pinned, NOW).await.unwrap();
     assert!(
-        world
+        fixture
             .read_at(&pinned, read.expires_wall_ms - 1)
             .await
             .is_ok()
     );
-    let late = world.read_at(&pinned, read.expires_wall_ms).await;
+    let late = fixture.read_at(&pinned, read.expires_wall_ms).await;
     let refused = late.map(|read| read.releases).unwrap_err();
     assert!(matches!(refused, Error::Expired { .. }), "{refused}");
     assert_eq!(refused.code(), "metadata_expired");
     assert!(refused.to_string().contains("release renew"), "{refused}");
     // A host also checks expiry when it stages, using the replicated wall time.
-    let kept = world.kept().await;
+    let stored = fixture.stored_repository().await;
     let old = binary("1.0.0");
-    let staged = world
+    let staged = fixture
         .keyring
-        .admits(&old, None, Some(&kept), read.expires_wall_ms);
+        .verify_release(&old, None, Some(&stored), read.expires_wall_ms);
     assert!(matches!(staged.await, Err(Error::Expired { .. })));
 }
 
 #[tokio::test]
-async fn mix_and_match_targets_of_another_snapshot() {
-    let world = World::new().await;
-    world.sign("repository", &manifest("1.1.0")).await;
-    assert_eq!(world.admits(&binary("1.1.0")).await, Ok(()));
-    let metadata = world.path("repository/metadata");
+async fn mix_and_match_attack_is_rejected() {
+    let fixture = RepositoryFixture::new().await;
+    fixture.sign("repository", &manifest("1.1.0")).await;
+    assert_eq!(fixture.verify_binary(&binary("1.1.0")).await, Ok(()));
+    let metadata = fixture.path("repository/metadata");
     let names = fs::read_dir(&metadata).unwrap();
     let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut targets: Vec<String> = names
@@ -303,14 +315,14 @@ async fn mix_and_match_targets_of_another_snapshot() {
         metadata.join(&targets[targets.len() - 1]),
     )
     .unwrap();
-    let refused = world.refused().await;
+    let refused = fixture.read_error().await;
     assert!(refused.starts_with("metadata_mixed: "), "{refused}");
 }
 
 #[tokio::test]
-async fn endless_data_and_a_changed_byte() {
-    let world = World::new().await;
-    let timestamp = world.path("repository/metadata/timestamp.json");
+async fn oversized_or_modified_metadata_is_rejected() {
+    let fixture = RepositoryFixture::new().await;
+    let timestamp = fixture.path("repository/metadata/timestamp.json");
     let whole = fs::read_to_string(&timestamp).unwrap();
     for (bad, code) in [
         (" ".repeat(4 << 20) + &whole, "metadata_endless: "),
@@ -321,16 +333,16 @@ async fn endless_data_and_a_changed_byte() {
     ] {
         assert_ne!(bad, whole);
         fs::write(&timestamp, bad).unwrap();
-        let refused = world.refused().await;
+        let refused = fixture.read_error().await;
         assert!(refused.starts_with(code), "{refused}");
     }
     fs::write(&timestamp, whole).unwrap();
-    assert_eq!(world.admits(&binary("1.0.0")).await, Ok(()));
+    assert_eq!(fixture.verify_binary(&binary("1.0.0")).await, Ok(()));
 }
 
 #[tokio::test]
-async fn wrong_product_wrong_platform_and_what_this_program_does_not_know() {
-    let world = World::new().await;
+async fn wrong_product_platform_or_critical_field_is_rejected() {
+    let fixture = RepositoryFixture::new().await;
     let other = |version: &str, change: fn(&mut Manifest)| {
         let mut manifest = manifest(version);
         change(&mut manifest);
@@ -344,31 +356,31 @@ async fn wrong_product_wrong_platform_and_what_this_program_does_not_know() {
         manifest.critical = vec!["needs".to_owned()]
     });
     for manifest in [&product, &platform, &critical] {
-        world.sign("repository", manifest).await;
+        fixture.sign("repository", manifest).await;
         let version = manifest.version.to_string();
-        let refused = world.admits(&binary(&version)).await;
+        let refused = fixture.verify_binary(&binary(&version)).await;
         assert!(refused.is_err(), "{version}");
     }
-    assert_eq!(world.admits(&binary("1.0.0")).await, Ok(()));
+    assert_eq!(fixture.verify_binary(&binary("1.0.0")).await, Ok(()));
 }
 
 #[tokio::test]
-async fn revoked_what_was_signed_and_must_not_run_any_more() {
-    let world = World::new().await;
-    world.sign("repository", &manifest("1.1.0")).await;
-    assert_eq!(world.admits(&binary("1.1.0")).await, Ok(()));
-    let workshop = Workshop::new(world.path("repository"));
-    let keys = [world.key("repository")];
-    let revoked = workshop
+async fn revoked_release_is_rejected() {
+    let fixture = RepositoryFixture::new().await;
+    fixture.sign("repository", &manifest("1.1.0")).await;
+    assert_eq!(fixture.verify_binary(&binary("1.1.0")).await, Ok(()));
+    let editor = LocalRepository::new(fixture.path("repository"));
+    let keys = [fixture.key("repository")];
+    let revoked = editor
         .revoke(&Version::new(1, 1, 0), "it loses writes", &keys, YEAR)
         .await;
     revoked.unwrap();
-    let refused = world.admits(&binary("1.1.0")).await.unwrap_err();
+    let refused = fixture.verify_binary(&binary("1.1.0")).await.unwrap_err();
     assert!(refused.starts_with("revoked: "), "{refused}");
     assert!(refused.ends_with("it loses writes"), "{refused}");
-    assert_eq!(world.admits(&binary("1.0.0")).await, Ok(()));
+    assert_eq!(fixture.verify_binary(&binary("1.0.0")).await, Ok(()));
     assert!(
-        workshop
+        editor
             .revoke(&Version::new(9, 9, 9), "no", &keys, YEAR)
             .await
             .is_err()
@@ -376,20 +388,20 @@ async fn revoked_what_was_signed_and_must_not_run_any_more() {
 }
 
 #[tokio::test]
-async fn what_is_signed_is_never_replaced_and_nothing_is_left_of_what_is_not() {
-    let world = World::new().await;
-    let workshop = Workshop::new(world.path("repository"));
-    let file = world.path("program");
+async fn failed_add_leaves_repository_unchanged() {
+    let fixture = RepositoryFixture::new().await;
+    let editor = LocalRepository::new(fixture.path("repository"));
+    let file = fixture.path("program");
     fs::write(&file, "other bytes").unwrap();
     let files = || {
-        fs::read_dir(world.path("repository/targets"))
+        fs::read_dir(fixture.path("repository/targets"))
             .unwrap()
             .count()
     };
     let before = files();
     let add = async |version: &str, key: &str| {
-        let (manifest, keys) = (manifest(version), [world.path(key)]);
-        let added = workshop.add(&file, &manifest, &keys, YEAR);
+        let (manifest, keys) = (manifest(version), [fixture.path(key)]);
+        let added = editor.add(&file, &manifest, &keys, YEAR);
         added.await.unwrap_err()
     };
     let replaced = add("1.0.0", "repository.key").await;

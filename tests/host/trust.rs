@@ -4,38 +4,38 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use aegis_updates_http_client::{Named, Trust, builder, cause};
+use aegis_updates_http_client::{TlsTrust, TrustedCertificates, builder, root_cause};
 use aegis_updates_server::http::transport::certificate::Certificate;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
 /// Creates a certificate and its key with `openssl`. It is self-signed unless the extra arguments
 /// name a CA.
-pub fn make(
+pub fn create_certificate(
     directory: &Path,
     name: &str,
-    more: &[&str],
+    extra_arguments: &[&str],
 ) -> (std::path::PathBuf, std::path::PathBuf) {
     let (pem, key) = (directory.join(format!("{name}.pem")), directory.join(name));
-    let made = Command::new("openssl")
+    let output = Command::new("openssl")
         .args([
             "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=db", "-out",
         ])
         .arg(&pem)
         .arg("-keyout")
         .arg(&key)
-        .args(more)
+        .args(extra_arguments)
         .output();
-    assert!(made.unwrap().status.success());
+    assert!(output.unwrap().status.success());
     (pem, key)
 }
 
 /// Uses a typical self-signed certificate, which has no subject alternative name to match.
 #[tokio::test]
-async fn self_signed_a_named_certificate_is_trusted_as_exactly_that_one() {
+async fn only_the_configured_self_signed_certificate_is_trusted() {
     let directory = tempfile::tempdir().unwrap();
-    let (pem, key) = make(directory.path(), "own", &[]);
-    let (other, _) = make(directory.path(), "other", &[]);
+    let (pem, key) = create_certificate(directory.path(), "own", &[]);
+    let (other, _) = create_certificate(directory.path(), "other", &[]);
     let acceptor = Certificate::read(&pem, &key).unwrap().acceptor().unwrap();
     let listener = Arc::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
     let url = format!("https://{}/", listener.local_addr().unwrap());
@@ -47,12 +47,12 @@ async fn self_signed_a_named_certificate_is_trusted_as_exactly_that_one() {
             }
         }
     });
-    let ask = async |path: &Path| {
-        let named = Named::read(&std::fs::read(path).unwrap(), None).unwrap();
-        let client = builder(Trust::Named(named)).build().unwrap();
+    let get_trusting = async |path: &Path| {
+        let named = TrustedCertificates::from_pem(&std::fs::read(path).unwrap(), None).unwrap();
+        let client = builder(TlsTrust::Custom(named)).build().unwrap();
         client.get(&url).send().await
     };
-    assert_eq!(ask(&pem).await.unwrap().status(), 204);
-    let refused = ask(&other).await.unwrap_err();
-    assert!(cause(&refused).contains("certificate"), "{refused:?}");
+    assert_eq!(get_trusting(&pem).await.unwrap().status(), 204);
+    let refused = get_trusting(&other).await.unwrap_err();
+    assert!(root_cause(&refused).contains("certificate"), "{refused:?}");
 }

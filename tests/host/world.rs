@@ -13,40 +13,40 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_host::binary::Digests;
-use aegis_updates_host::process::{Own, Running};
+use aegis_updates_host::binary::DigestCache;
+use aegis_updates_host::process::{BuiltinManager, RunningProcess};
 use aegis_updates_host::supervisor;
 use aegis_updates_host::supervisor::{Settings, Status};
-use aegis_updates_testbed::support::node::{PATIENCE, Place};
+use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
 use aegis_updates_testbed::support::release::{Recipe, Release};
 use aegis_updates_testbed::support::wait::wait_until;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Environment variable that passes the settings path to a supervisor process.
-const SUPERVISOR: &str = "HOST_TEST_SUPERVISOR";
+const SUPERVISOR_ENV: &str = "HOST_TEST_SUPERVISOR";
 /// Environment variable that passes `PORT:SETTINGS_PATH` to a daemon process.
-const DAEMON: &str = "HOST_TEST_DAEMON";
+const DAEMON_ENV: &str = "HOST_TEST_DAEMON";
 
-pub struct Host {
+pub struct TestHost {
     /// Declared first, so that it is unmounted after the processes are killed and before the
     /// directory is removed.
-    pub mounted: Option<Mounted>,
+    pub mounted: Option<TmpfsMount>,
     pub root: tempfile::TempDir,
-    pub place: Place,
+    pub place: NodeSetup,
     pub settings: Settings,
-    pub manager: Arc<Own>,
-    digests: Arc<Digests>,
+    pub manager: Arc<BuiltinManager>,
+    digests: Arc<DigestCache>,
 }
 
-impl Host {
+impl TestHost {
     /// Creates a host with this release installed and nothing running.
     pub fn new(release: &Recipe) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let place = Place::new(root.path(), "n1");
+        let place = NodeSetup::new(root.path(), "n1");
         let data_dir = root.path().join("updater");
         fs::create_dir(&data_dir).unwrap();
         let install_path = root.path().join("database");
-        release.mint(&install_path);
+        release.build(&install_path);
         let mut settings = Settings::new(data_dir, install_path, place.arguments());
         for (name, value) in &place.environment {
             settings
@@ -62,29 +62,29 @@ impl Host {
             manager,
             digests: Arc::default(),
         };
-        host.save();
+        host.save_settings();
         host
     }
 
     /// Writes `settings` to the file that the supervisor reads. Call it after changing them.
-    pub fn save(&self) {
+    pub fn save_settings(&self) {
         let bytes = serde_json::to_vec(&self.settings).unwrap();
         fs::write(settings_path(&self.settings.data_dir), bytes).unwrap();
     }
 
-    pub fn mint(&self, recipe: &Recipe, name: &str) -> Release {
-        recipe.mint(&self.root.path().join(name))
+    pub fn build_release(&self, recipe: &Recipe, name: &str) -> Release {
+        recipe.build(&self.root.path().join(name))
     }
 
     /// Starts the supervisor if necessary, and waits until the database is healthy.
-    pub async fn up(&self) -> Running {
+    pub async fn start(&self) -> RunningProcess {
         self.manager.ensure_supervisor().await.unwrap();
         self.place.wait_healthy().await;
         self.running().await
     }
 
-    pub async fn running(&self) -> Running {
-        let running = Running::find(&*self.manager, &self.digests).await;
+    pub async fn running(&self) -> RunningProcess {
+        let running = RunningProcess::find(&*self.manager, &self.digests).await;
         running.unwrap().expect("the database runs")
     }
 
@@ -92,18 +92,18 @@ impl Host {
         self.manager.status().await.unwrap()
     }
 
-    pub async fn wait_status(&self, what: &str, right: impl Fn(&Status) -> bool) -> Status {
-        wait_until(PATIENCE, what, async || {
+    pub async fn wait_status(&self, what: &str, predicate: impl Fn(&Status) -> bool) -> Status {
+        wait_until(NODE_TIMEOUT, what, async || {
             self.manager
                 .status()
                 .await
-                .is_ok_and(|status| right(&status))
+                .is_ok_and(|status| predicate(&status))
         })
         .await;
         self.status().await
     }
 
-    pub fn installed(&self) -> Digest {
+    pub fn installed_digest(&self) -> Digest {
         Digest::of(&fs::read(&self.settings.install_path).unwrap())
     }
 
@@ -114,7 +114,7 @@ impl Host {
         command
             .args(body_arguments("world::daemon_body"))
             .env(
-                DAEMON,
+                DAEMON_ENV,
                 format!(
                     "{port}:{}",
                     settings_path(&self.settings.data_dir).display()
@@ -129,25 +129,25 @@ impl Host {
     }
 }
 
-impl Drop for Host {
+impl Drop for TestHost {
     fn drop(&mut self) {
         // Use blocking I/O, because the runtime may already be gone if the test failed.
-        if let Some(status) = ask_status(&self.settings.data_dir) {
+        if let Some(status) = query_status(&self.settings.data_dir) {
             kill(status.supervisor_pid);
-            if let Some(life) = status.database {
-                kill(life.pid);
+            if let Some(process) = status.database {
+                kill(process.pid);
             }
         }
     }
 }
 
 /// A tmpfs mount that is unmounted on drop.
-pub struct Mounted(PathBuf);
+pub struct TmpfsMount(PathBuf);
 
-impl Mounted {
+impl TmpfsMount {
     /// Mounts or remounts a tmpfs. If mounting is not permitted, prints a `skipped:` line and
     /// returns `None`.
-    pub fn at(path: &Path, options: &str) -> Option<Self> {
+    pub fn mount(path: &Path, options: &str) -> Option<Self> {
         let mut mount = std::process::Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", options, "tmpfs"]);
         let mounted = mount.arg(path).output();
@@ -159,7 +159,7 @@ impl Mounted {
     }
 }
 
-impl Drop for Mounted {
+impl Drop for TmpfsMount {
     fn drop(&mut self) {
         // Unmount lazily, so that nothing stays mounted after a panic.
         let mut umount = std::process::Command::new("umount");
@@ -172,7 +172,7 @@ pub fn kill(pid: u32) {
     let _ = kill_process(pid, Signal::KILL);
 }
 
-fn ask_status(data_dir: &Path) -> Option<Status> {
+fn query_status(data_dir: &Path) -> Option<Status> {
     let mut stream = UnixStream::connect(data_dir.join("supervisor.sock")).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
     stream.write_all(b"{\"verb\":\"status\"}\n").ok()?;
@@ -191,21 +191,21 @@ fn body_arguments(name: &str) -> [&str; 4] {
 }
 
 /// Builds a process manager that runs this test binary as the supervisor.
-fn manager(settings: &Settings, port: u16) -> Own {
-    manager_by(&std::env::current_exe().unwrap(), settings, port)
+fn manager(settings: &Settings, port: u16) -> BuiltinManager {
+    manager_with_binary(&std::env::current_exe().unwrap(), settings, port)
 }
 
 /// Builds a process manager that runs `program`, a copy of this test binary, as the supervisor.
 /// `env` sets the variable and then execs it, so there is no intermediate process.
-pub fn manager_by(program: &Path, settings: &Settings, port: u16) -> Own {
+pub fn manager_with_binary(program: &Path, settings: &Settings, port: u16) -> BuiltinManager {
     let path = settings_path(&settings.data_dir);
     let mut command: Vec<OsString> = vec![
         "/usr/bin/env".into(),
-        format!("{SUPERVISOR}={}", path.display()).into(),
+        format!("{SUPERVISOR_ENV}={}", path.display()).into(),
         program.into(),
     ];
     command.extend(body_arguments("world::supervisor_body").map(OsString::from));
-    Own::new(settings.clone(), port, vec![command])
+    BuiltinManager::new(settings.clone(), port, vec![command])
 }
 
 fn read_settings(path: &str) -> Settings {
@@ -215,7 +215,7 @@ fn read_settings(path: &str) -> Settings {
 #[tokio::test]
 #[ignore = "a copy of this test runs it as the supervisor process"]
 async fn supervisor_body() {
-    if let Ok(path) = std::env::var(SUPERVISOR) {
+    if let Ok(path) = std::env::var(SUPERVISOR_ENV) {
         let settings = read_settings(&path);
         let read = move || Ok(read_settings(&path));
         supervisor::run(settings, Arc::new(read)).await.unwrap();
@@ -225,7 +225,7 @@ async fn supervisor_body() {
 #[tokio::test]
 #[ignore = "a copy of this test runs it as a daemon that will be killed"]
 async fn daemon_body() {
-    let Ok(role) = std::env::var(DAEMON) else {
+    let Ok(role) = std::env::var(DAEMON_ENV) else {
         return;
     };
     let (port, path) = role.split_once(':').unwrap();

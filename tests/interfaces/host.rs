@@ -53,7 +53,7 @@ impl Host {
         host.write("api.pem", &tls.cert.pem());
         host.write("api.key", &tls.signing_key.serialize_pem());
         host.write("config.toml", &host.config(name));
-        Recipe::sound("1.0.0").mint(&host.path("database"));
+        Recipe::healthy("1.0.0").build(&host.path("database"));
         host
     }
 
@@ -111,7 +111,7 @@ impl Host {
 
     /// Builds a release of the database. Returns the arguments that roll it out quickly.
     pub fn release(&self, version: &str) -> String {
-        let release = Recipe::sound(version).mint(&self.path(version));
+        let release = Recipe::healthy(version).build(&self.path(version));
         let (path, sha256) = (release.path.display(), release.sha256);
         format!(
             "{version} --url file://{path} --sha256 {sha256} --allow-downtime --drain-grace 10ms --ready-settle 10ms"

@@ -13,10 +13,10 @@ use aegis_updates::maintenance::{
 use aegis_updates::orchestrator::{CONTROL_SOCKET_VARIABLE, ClusterNode, UpdateOrchestrator};
 use aegis_updates::rollback::rollback_node;
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::record::Record;
+use aegis_updates_testbed::record::Observations;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -165,9 +165,9 @@ async fn child() {
 async fn the_seeds_example_rolls_two_nodes_and_one_goes_back() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    let before = observer.record();
+    let before = observer.observations();
     let from_ms = cluster.tools.clock.now_ms();
-    let recipe = Recipe::sound("1.1.0");
+    let recipe = Recipe::healthy("1.1.0");
     let (release, url) = cluster.publish(&recipe, "database-1.1.0").await.unwrap();
 
     // The example calls its first node the leader. Who leads is Raft's answer, not the caller's.
@@ -202,16 +202,16 @@ async fn the_seeds_example_rolls_two_nodes_and_one_goes_back() {
     let rolled = call(&cluster, first, ROLL, &literals).await;
     assert!(rolled.status.success(), "{rolled:#?}");
 
-    runs(&observer.record(), first, &release.sha256);
-    runs(&observer.record(), &second, &release.sha256);
-    let record = observer.record();
+    runs(&observer.observations(), first, &release.sha256);
+    runs(&observer.observations(), &second, &release.sha256);
+    let record = observer.observations();
     for name in [first, &second] {
         assert_eq!(record.starts(name, from_ms), 1, "{name}");
     }
     let started = |name: &str| record.running(name).unwrap().started_at_ms;
     assert!(started(first) < started(&second), "the leader came first");
 
-    let history = cluster.api.get("/history", PATIENCE).await.unwrap();
+    let history = cluster.api.get("/history", WAIT_TIMEOUT).await.unwrap();
     let plans = history["plans"].as_array().unwrap();
     let [plan] = plans.as_slice() else {
         panic!("one plan was made: {history}");
@@ -227,7 +227,7 @@ async fn the_seeds_example_rolls_two_nodes_and_one_goes_back() {
     let record = observer.finish().await;
     runs(&record, first, &cluster.installed.sha256);
     runs(&record, &second, &release.sha256);
-    let life = |record: &Record| record.running(spare).unwrap().life;
+    let life = |record: &Observations| record.running(spare).unwrap().instance;
     assert_eq!(life(&record), life(&before), "{spare} was touched");
 }
 
@@ -250,19 +250,19 @@ async fn green(cluster: &Cluster, literals: &Literals<'_>) {
         "version": literals.version, "binary_url": literals.url, "sha256": literals.sha256,
         "nodes": [literals.first.node_id, literals.second.node_id],
     });
-    wait_until(PATIENCE, "every gate is green", async || {
+    wait_until(WAIT_TIMEOUT, "every gate is green", async || {
         let path = "/plans/preview";
         let member = &cluster.api.members[0];
         let answer = cluster
             .api
-            .at(member, "POST", path, Some(&body), None)
+            .request(member, "POST", path, Some(&body), None)
             .await;
         answer.is_ok_and(|answer| answer.body["ready"] == true)
     })
     .await;
 }
 
-fn runs(record: &Record, name: &str, sha256: &str) {
+fn runs(record: &Observations, name: &str, sha256: &str) {
     let process = record.running(name).unwrap();
     assert_eq!(process.digest.as_deref(), Some(sha256), "{name}");
 }

@@ -16,7 +16,7 @@ mod way_out;
 
 use aegis_updates_testbed::simulation::coverage::Coverage;
 use aegis_updates_testbed::simulation::random::Random;
-use aegis_updates_testbed::simulation::setting::Setting;
+use aegis_updates_testbed::simulation::setting::WorldConfig;
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::{invariants, number};
 
@@ -25,19 +25,19 @@ use aegis_updates_testbed::simulation::{invariants, number};
 const SEEDS_DEFAULT: u64 = 1_000;
 /// Runs with at least this many seeds must also meet the coverage minimums. The rarest status
 /// transition occurs about once in 600 seeds.
-const SEEDS_THAT_COVER: u64 = 4_000;
+const COVERAGE_SEEDS_MIN: u64 = 4_000;
 
 /// The result of one seed: its trace hash, its coverage and its failure report, if any.
-struct Run {
+struct SeedResult {
     hash: String,
     coverage: Coverage,
     failure: Option<String>,
 }
 
 /// Simulates a seed and returns the world after it has settled or violated an invariant.
-fn played(seed: u64, keep_trace: bool) -> World {
+fn simulate(seed: u64, keep_trace: bool) -> World {
     let mut random = Random::new(seed);
-    let mut setting = Setting::draw(&mut random.split());
+    let mut setting = WorldConfig::generate(&mut random.split());
     setting.checks_data = seed.is_multiple_of(2);
     let mut world = World::new(random.next(), setting, keep_trace);
     world.form();
@@ -45,13 +45,13 @@ fn played(seed: u64, keep_trace: bool) -> World {
     world
 }
 
-fn run(seed: u64, keep_trace: bool) -> Run {
-    let mut world = played(seed, keep_trace);
+fn run(seed: u64, keep_trace: bool) -> SeedResult {
+    let mut world = simulate(seed, keep_trace);
     let failure = world.oracle.violation().map(|violation| {
         let mut text = world.trace.tail().join("\n");
         text.push_str(&format!(
             "\n{:?}\n{:?}\n{}\n",
-            world.setting.strategy,
+            world.config.strategy,
             world.log.leader,
             invariants::i11::waits(&world)
         ));
@@ -66,11 +66,11 @@ fn run(seed: u64, keep_trace: bool) -> Run {
     coverage.virtual_ms = world.now;
     for plan in world.oracle.state.plans.values() {
         *coverage
-            .ends
+            .final_statuses
             .entry(plan.status.name().to_owned())
             .or_default() += 1;
     }
-    Run {
+    SeedResult {
         hash: world.trace.digest(),
         coverage,
         failure,
@@ -80,22 +80,29 @@ fn run(seed: u64, keep_trace: bool) -> Run {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "only to say how long it took")]
 fn seeds() {
-    let began = std::time::Instant::now();
-    let usual = number("SEEDS_USUAL", SEEDS_DEFAULT);
-    let (from, count) = (number("FROM", 1), number("SEEDS", usual));
+    let started = std::time::Instant::now();
+    let default_count = number("SEEDS_USUAL", SEEDS_DEFAULT);
+    let (from, count) = (number("FROM", 1), number("SEEDS", default_count));
     let (coverage, failed) = run_all(from, count);
     println!("{coverage}");
-    println!("{}", coverage.line(failed.len(), began.elapsed().as_secs()));
+    println!(
+        "{}",
+        coverage.summary_line(failed.len(), started.elapsed().as_secs())
+    );
     let shown = number("FAILURES", 3) as usize;
-    let told: Vec<String> = failed
+    let reports: Vec<String> = failed
         .iter()
         .take(shown)
-        .map(|seed| run_again(*seed))
+        .map(|seed| failure_report(*seed))
         .collect();
-    assert!(failed.is_empty(), "{}\nfailed: {failed:?}", told.join("\n"));
-    if count >= SEEDS_THAT_COVER {
-        println!("{}", coverage.least());
-        let lacking = coverage.lacking();
+    assert!(
+        failed.is_empty(),
+        "{}\nfailed: {failed:?}",
+        reports.join("\n")
+    );
+    if count >= COVERAGE_SEEDS_MIN {
+        println!("{}", coverage.describe_minimums());
+        let lacking = coverage.missed_minimums();
         assert!(
             lacking.is_empty(),
             "the seeds did not travel far enough: {lacking:#?}"
@@ -129,9 +136,9 @@ fn run_all(from: u64, count: u64) -> (Coverage, Vec<u64>) {
             .map(|worker| scope.spawn(move || work(worker)))
             .collect();
         for worker in running {
-            let (met, broken) = worker.join().expect("a worker panicked");
+            let (met, worker_failed) = worker.join().expect("a worker panicked");
             coverage.add(&met);
-            failed.extend(broken);
+            failed.extend(worker_failed);
         }
     });
     failed.sort_unstable();
@@ -140,17 +147,17 @@ fn run_all(from: u64, count: u64) -> (Coverage, Vec<u64>) {
 
 /// Reruns a failed seed with tracing on. Returns the end of its trace and the command that
 /// reproduces it.
-fn run_again(seed: u64) -> String {
-    let again = format!("again: cargo xtask simulate --seeds 1 --from {seed}");
+fn failure_report(seed: u64) -> String {
+    let repro_command = format!("again: cargo xtask simulate --seeds 1 --from {seed}");
     match std::panic::catch_unwind(|| run(seed, true).failure) {
-        Ok(Some(text)) => format!("{text}\n{again}"),
+        Ok(Some(text)) => format!("{text}\n{repro_command}"),
         Ok(None) => format!("seed {seed} did not fail again"),
-        Err(_) => format!("seed {seed}: panic: see above\n{again}"),
+        Err(_) => format!("seed {seed}: panic: see above\n{repro_command}"),
     }
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace() {
+fn same_seed_produces_same_trace() {
     let mut hashes = std::collections::BTreeSet::new();
     for seed in 1..=20 {
         let (once, twice) = (run(seed, false).hash, run(seed, true).hash);

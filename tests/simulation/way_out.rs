@@ -19,63 +19,67 @@ use aegis_updates_testbed::simulation::number;
 use aegis_updates_testbed::simulation::world::World;
 use clap::Parser as _;
 
-use crate::played;
+use crate::simulate;
 
 /// More commands than any recovery should need.
-const TYPED_MAX: usize = 8;
+const COMMANDS_MAX: usize = 8;
 /// Seeds that always run. In the first, a rollback must be accepted although its plan allowed two
 /// nodes to be down and the cluster has shrunk since. In the next, a release that failed on a node
 /// must not be suggested again after an operator requested the rollback. In the last, undoing a
 /// rollback must not reinstall a release without a copy of the data that it changes.
-const MET: [u64; 5] = [30_816, 40_097, 40_171, 6_000_065, 7_200_058];
+const REGRESSION_SEEDS: [u64; 5] = [30_816, 40_097, 40_171, 6_000_065, 7_200_058];
 /// How long to wait for a known problem to be reported or to clear. A database that crashed twice
 /// counts as healthy again after a minute.
-const PATIENCE_MS: u64 = 70_000;
+const REPORT_TIMEOUT_MS: u64 = 70_000;
 
 /// Runs suggested commands until nothing needs an operator. Returns the number of commands, or why
 /// recovery failed.
-fn walk(world: &mut World) -> Result<usize, String> {
+fn follow_suggestions(world: &mut World) -> Result<usize, String> {
     // The operator works alone, so plans must not need approvals.
-    world.need_approvals(0);
+    world.set_required_approvals(0);
     let mut typed = Vec::new();
-    let mut patience = world.now + PATIENCE_MS;
+    let mut deadline_ms = world.now + REPORT_TIMEOUT_MS;
     loop {
-        let waits = printed(world)?;
-        let pressing = waits
+        let waits = explain_on_leader(world)?;
+        let needs_operator = waits
             .iter()
             .filter(|wait| wait.kind == WaitKind::NeedsPerson);
-        let pressing: Vec<&Wait> = pressing.collect();
-        if pressing.is_empty() {
+        let needs_operator: Vec<&Wait> = needs_operator.collect();
+        if needs_operator.is_empty() {
             // A flapping database is only reported during its unhealthy phases.
-            if amiss(world).is_some() && world.now < patience {
+            if remaining_problem(world).is_some() && world.now < deadline_ms {
                 world.run_until(500, |_| false);
                 continue;
             }
-            return match amiss(world) {
-                Some(amiss) => Err(format!("{amiss}, and nothing is said of it; {typed:?}")),
+            return match remaining_problem(world) {
+                Some(remaining_problem) => Err(format!(
+                    "{remaining_problem}, and nothing is said of it; {typed:?}"
+                )),
                 None => Ok(typed.len() / 2),
             };
         }
         // Prefer an untried command, so that one that was just rejected is not repeated.
-        let commands = pressing.iter().filter_map(|wait| {
-            let command = chosen(world, wait)?;
+        let commands = needs_operator.iter().filter_map(|wait| {
+            let command = choose_command(world, wait)?;
             Some(format!("{command} [{}]", wait.detail))
         });
         let commands: Vec<String> = commands.collect();
         let new = commands.iter().find(|command| !typed.contains(*command));
-        let Some(said) = new.or(commands.first()).cloned() else {
-            return Err(format!("nothing helps here: {pressing:?}; typed {typed:?}"));
+        let Some(suggestion) = new.or(commands.first()).cloned() else {
+            return Err(format!(
+                "nothing helps here: {needs_operator:?}; typed {typed:?}"
+            ));
         };
-        let command = said.split(" [").next().unwrap_or_default().to_owned();
-        typed.push(said);
-        if typed.len() > 2 * TYPED_MAX {
+        let command = suggestion.split(" [").next().unwrap_or_default().to_owned();
+        typed.push(suggestion);
+        if typed.len() > 2 * COMMANDS_MAX {
             return Err(format!("it goes round: {typed:#?}"));
         }
-        types(world, &command)?;
+        run_command(world, &command)?;
         world.run_until(60_000, |_| false);
         typed.push(i11::waits(world));
-        world.rest();
-        patience = world.now + PATIENCE_MS;
+        world.settle();
+        deadline_ms = world.now + REPORT_TIMEOUT_MS;
         if let Some(violation) = world.oracle.violation() {
             return Err(format!("{violation:?} after {typed:#?}"));
         }
@@ -83,10 +87,10 @@ fn walk(world: &mut World) -> Result<usize, String> {
 }
 
 /// Waits for a leader and returns what `explain` reports on it.
-fn printed(world: &mut World) -> Result<Vec<Wait>, String> {
+fn explain_on_leader(world: &mut World) -> Result<Vec<Wait>, String> {
     let leads = |world: &World| {
         let leader = world.log.leader.filter(|leader| world.is_awake(*leader));
-        leader.is_some_and(|leader| world.view(leader).leads)
+        leader.is_some_and(|leader| world.view(leader).is_leader)
     };
     if !world.run_until(60_000, leads) {
         return Err("nobody leads".to_owned());
@@ -97,14 +101,14 @@ fn printed(world: &mut World) -> Result<Vec<Wait>, String> {
 
 /// Returns the first suggested command that applies and need not run on a particular host. The
 /// operator knows which hosts are permanently lost.
-fn chosen(world: &World, wait: &Wait) -> Option<String> {
+fn choose_command(world: &World, wait: &Wait) -> Option<String> {
     let is_lost = |node: &str| {
         let mut members = world.members.iter();
         let member = members.find(|member| member.name.as_str() == node);
         member.is_some_and(|member| member.off_until_ms == Some(u64::MAX))
     };
     let lost = ["is permanently lost"];
-    let holds = |help: &&Help| {
+    let applies = |help: &&Help| {
         if lost.iter().any(|text| help.when.ends_with(text)) {
             help.command.split(' ').next_back().is_some_and(is_lost)
         } else {
@@ -112,12 +116,12 @@ fn chosen(world: &World, wait: &Wait) -> Option<String> {
         }
     };
     let mut help = wait.help.iter();
-    help.find(holds).map(|help| help.command.clone())
+    help.find(applies).map(|help| help.command.clone())
 }
 
 /// Describes the first remaining problem: a node that does not serve, a node that holds a slot (a
 /// unit of the disruption budget), or mixed versions.
-fn amiss(world: &World) -> Option<String> {
+fn remaining_problem(world: &World) -> Option<String> {
     let state = &world.oracle.state;
     let mut versions = std::collections::BTreeSet::new();
     for member in world.members.iter().filter(|member| !member.removed) {
@@ -135,7 +139,7 @@ fn amiss(world: &World) -> Option<String> {
 }
 
 /// Checks that the real CLI parses the command line, then submits the equivalent command.
-fn types(world: &mut World, command: &str) -> Result<(), String> {
+fn run_command(world: &mut World, command: &str) -> Result<(), String> {
     let words: Vec<&str> = command.split(' ').collect();
     Cli::try_parse_from(&words).map_err(|error| format!("`{command}`: {error}"))?;
     let plan = |text: &str| text.parse().map_err(|_| format!("{text} is no plan"));
@@ -164,8 +168,8 @@ fn types(world: &mut World, command: &str) -> Result<(), String> {
             },
         }),
         ["release", "unquarantine", version, "--reason", _] => {
-            let mut kept = world.oracle.state.quarantine.values();
-            let found = kept.find(|kept| kept.version == version);
+            let mut quarantined = world.oracle.state.quarantine.values();
+            let found = quarantined.find(|quarantined| quarantined.version == version);
             let found = found.ok_or_else(|| format!("{version} is not in quarantine"))?;
             let sha256 = found.sha256;
             Command::LiftQuarantine(LiftQuarantine { sha256 })
@@ -175,7 +179,7 @@ fn types(world: &mut World, command: &str) -> Result<(), String> {
         }
         _ => return Err(format!("`{command}` is not known here")),
     };
-    world.says("the way out", command);
+    world.submit("the way out", command);
     Ok(())
 }
 
@@ -191,7 +195,7 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
         max_unavailable: 1,
         allow_downgrade: flags.contains(&"--allow-downgrade"),
         allow_drift: flags.contains(&"--allow-drift"),
-        ..world.setting.strategy.clone()
+        ..world.config.strategy.clone()
     };
     let spec = Spec {
         release: Some(release),
@@ -201,13 +205,13 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
         data: Default::default(),
     };
     let plans = world.oracle.state.plans.len();
-    world.says("the way out", Command::CreatePlan(spec));
-    let is_made = |world: &World| world.oracle.state.plans.len() > plans;
-    if !world.run_until(5_000, is_made) {
+    world.submit("the way out", Command::CreatePlan(spec));
+    let is_created = |world: &World| world.oracle.state.plans.len() > plans;
+    if !world.run_until(5_000, is_created) {
         return Err(format!("no plan for {version} was made"));
     }
-    let made = world.oracle.state.plans.values().next_back();
-    let (plan, status) = made
+    let created = world.oracle.state.plans.values().next_back();
+    let (plan, status) = created
         .map(|plan| (plan.id, plan.status.clone()))
         .ok_or("no plan")?;
     if status == Status::Pending {
@@ -216,18 +220,18 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
             revision: None,
             basis: None,
         };
-        world.says("the way out", Command::ExecutePlan(execute));
+        world.submit("the way out", Command::ExecutePlan(execute));
     }
     Ok(())
 }
 
 #[test]
-fn what_is_printed_leads_to_one_healthy_version_from_every_ending() {
+fn suggested_commands_recover_from_every_final_state() {
     let (from, count) = (number("FROM", 1), number("SEEDS", 60));
     let mut failed = Vec::new();
     let mut steps = std::collections::BTreeMap::<usize, u64>::new();
-    for seed in (from..from + count).chain(MET) {
-        let mut world = played(seed, false);
+    for seed in (from..from + count).chain(REGRESSION_SEEDS) {
+        let mut world = simulate(seed, false);
         // Past the point of no return, recovery needs a fixed release, which this test lacks.
         let is_past_no_return = |world: &World| {
             world
@@ -237,10 +241,10 @@ fn what_is_printed_leads_to_one_healthy_version_from_every_ending() {
                 .values()
                 .any(|plan| plan.past_no_return)
         };
-        if world.oracle.is_broken() || is_past_no_return(&world) {
+        if world.oracle.has_violation() || is_past_no_return(&world) {
             continue;
         }
-        match walk(&mut world) {
+        match follow_suggestions(&mut world) {
             Ok(typed) => *steps.entry(typed).or_default() += 1,
             // Resuming an irreversible plan can cross that point too.
             Err(why) if why == "VERSION is not known" && is_past_no_return(&world) => {}
@@ -255,9 +259,9 @@ fn what_is_printed_leads_to_one_healthy_version_from_every_ending() {
         .iter()
         .take(number("FAILURES", 3) as usize)
         .map(|(seed, why)| {
-            let mut world = played(*seed, true);
+            let mut world = simulate(*seed, true);
             // Repeat the recovery with tracing on, for the failure report.
-            let _ = walk(&mut world);
+            let _ = follow_suggestions(&mut world);
             format!("{}\nseed {seed}: {why}", world.trace.tail().join("\n"))
         })
         .collect();

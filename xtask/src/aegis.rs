@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::rocksdb::cache_home;
-use crate::setup::{self, FEATURES, Ready};
-use crate::step::{Failure, at, cargo, run, say, shown, succeeds};
+use crate::setup::{self, BuildEnv, FEATURES};
+use crate::step::{Failure, cargo, error_at, format_command, log, run, succeeds};
 
 pub const OLD: &str = "0.2.6";
 pub const NEW: &str = "0.3.0";
 /// Environment variable that gives tests the directory with both builds.
-pub const VARIABLE: &str = "TESTED_AEGIS";
+pub const ENV_VAR: &str = "TESTED_AEGIS";
 
 /// Required tools, as (program, version flag, Debian package). `aegis-server` needs `make` and
 /// `perl` because it builds OpenSSL from source.
@@ -25,10 +25,10 @@ const TOOLS: [(&str, &str, &str); 3] = [
     ("perl", "--version", "perl"),
 ];
 
-pub fn verb(arguments: &[String]) -> Result<(), Failure> {
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let missing: Vec<&str> = TOOLS
         .into_iter()
-        .filter(|(program, question, _)| !succeeds(Command::new(program).arg(question)))
+        .filter(|(program, version_flag, _)| !succeeds(Command::new(program).arg(version_flag)))
         .map(|(_, _, package)| package)
         .collect();
     if !missing.is_empty() {
@@ -37,15 +37,19 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
             missing.join(" ")
         )));
     }
-    let ready = setup::ready()?;
-    let (old, new) = (server(&ready, OLD)?, server(&ready, NEW)?);
-    run(ready
+    let build_env = setup::build_env()?;
+    let (old, new) = (
+        ensure_server(&build_env, OLD)?,
+        ensure_server(&build_env, NEW)?,
+    );
+    run(build_env
         .cargo()
         .args(["build", "--workspace", "--bins", "--examples"])
         .args(FEATURES))?;
-    let built = ready.target_directory().join("debug");
-    let mut play = Command::new(built.join("examples").join("real-aegis"));
-    play.arg("--updater")
+    let built = build_env.target_directory().join("debug");
+    let mut example = Command::new(built.join("examples").join("real-aegis"));
+    example
+        .arg("--updater")
         .arg(built.join("aegis-updates"))
         .arg("--old")
         .arg(format!("{OLD}={}", old.display()))
@@ -53,36 +57,43 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         .arg(format!("{NEW}={}", new.display()))
         // Accept `-- --rounds 2` as well as `--rounds 2`.
         .args(arguments.iter().filter(|word| *word != "--"));
-    say(shown(&play));
+    log(format_command(&example));
     // With `exec`, the example gets the terminal and its signals, and sets the exit status.
-    let error = play.exec();
-    Err(Failure(format!("cannot start {}: {error}", shown(&play))))
+    let error = example.exec();
+    Err(Failure(format!(
+        "cannot start {}: {error}",
+        format_command(&example)
+    )))
 }
 
 /// Builds both versions if they are not cached, and returns the directory that holds them.
-pub fn servers(ready: &Ready) -> Result<PathBuf, Failure> {
+pub fn ensure_servers(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
     for version in [OLD, NEW] {
-        server(ready, version)?;
+        ensure_server(build_env, version)?;
     }
-    cache()
+    cache_dir()
 }
 
-fn cache() -> Result<PathBuf, Failure> {
+fn cache_dir() -> Result<PathBuf, Failure> {
     Ok(cache_home()?.join("aegis-updates").join("aegis-server"))
 }
 
 /// Returns the path to one version of `aegis-server`, building it if it is not cached.
-pub fn server(ready: &Ready, version: &str) -> Result<PathBuf, Failure> {
-    let root = cache()?.join(version);
+pub fn ensure_server(build_env: &BuildEnv, version: &str) -> Result<PathBuf, Failure> {
+    let root = cache_dir()?.join(version);
     let executable = root.join("bin").join("aegis-server");
     if executable.is_file() {
         return Ok(executable);
     }
-    fs::create_dir_all(&root).map_err(at(root.display()))?;
-    say(format!(
+    fs::create_dir_all(&root).map_err(error_at(root.display()))?;
+    log(format!(
         "building aegis-server {version}, which is not cached yet. This takes a while"
     ));
-    run(&mut install(ready.target_directory(), version, &root))?;
+    run(&mut install_command(
+        build_env.target_directory(),
+        version,
+        &root,
+    ))?;
     Ok(executable)
 }
 
@@ -91,7 +102,7 @@ pub fn server(ready: &Ready, version: &str) -> Result<PathBuf, Failure> {
 /// `--locked` is required because one of its dependencies is yanked. Both versions use one target
 /// directory, since they share most dependencies. The server is never benchmarked, so optimization
 /// is low. Cargo installs the binary last, so a binary that exists is complete.
-fn install(target_directory: &Path, version: &str, root: &Path) -> Command {
+fn install_command(target_directory: &Path, version: &str, root: &Path) -> Command {
     let mut command = cargo();
     command
         .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1")

@@ -10,10 +10,10 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::step::{Failure, answer, at};
+use crate::step::{Failure, capture_stdout, error_at};
 
 /// Suites that always get a row, even with no tests, so that a missing suite is noticed.
-const NETS: [&str; 11] = [
+const SUITES: [&str; 11] = [
     "library",
     "raft",
     "simulation",
@@ -48,7 +48,7 @@ type Counts = BTreeMap<String, Count>;
 impl Report {
     /// Locates the report. Nextest writes it inside the workspace, regardless of the target
     /// directory.
-    pub fn expected(workspace: &Path) -> Self {
+    pub fn locate(workspace: &Path) -> Self {
         let profile = std::env::var("NEXTEST_PROFILE").unwrap_or_else(|_| "default".to_owned());
         Self {
             path: workspace
@@ -59,19 +59,19 @@ impl Report {
     }
 
     /// Deletes the previous report, so that it is not counted if this run fails before writing one.
-    pub fn forget(&self) {
+    pub fn remove(&self) {
         let _ = fs::remove_file(&self.path);
     }
 
     pub fn print(&self, listing: &mut Command) -> Result<(), Failure> {
         let mut counts = Counts::new();
-        for net in NETS {
-            counts.insert(net.to_owned(), Count::default());
+        for suite_name in SUITES {
+            counts.insert(suite_name.to_owned(), Count::default());
         }
-        let junit = fs::read_to_string(&self.path).map_err(at(self.path.display()))?;
+        let junit = fs::read_to_string(&self.path).map_err(error_at(self.path.display()))?;
         count_run(&junit, &mut counts);
-        let listed: Value =
-            serde_json::from_str(&answer(listing)?).map_err(at("cargo nextest list"))?;
+        let listed: Value = serde_json::from_str(&capture_stdout(listing)?)
+            .map_err(error_at("cargo nextest list"))?;
         count_ignored(&listed, &mut counts);
         print!("{}", table(&counts));
         Ok(())
@@ -83,10 +83,10 @@ fn count_run(junit: &str, counts: &mut Counts) {
         let Some(binary) = attribute(case, "classname") else {
             continue;
         };
-        let count = counts.entry(net(binary).to_owned()).or_default();
+        let count = counts.entry(suite_name(binary).to_owned()).or_default();
         if case.contains("<failure") || case.contains("<error") {
             count.failed += 1;
-        } else if says_skipped(case) {
+        } else if is_skipped(case) {
             count.skipped += 1;
         } else {
             count.passed += 1;
@@ -101,7 +101,7 @@ fn attribute<'a>(element: &'a str, name: &str) -> Option<&'a str> {
 
 /// Returns true if the test printed `skipped: ` at the start of a line. An XML tag or libtest's
 /// `test NAME ... ` prefix may precede it.
-fn says_skipped(case: &str) -> bool {
+fn is_skipped(case: &str) -> bool {
     let begins = |text: &str| text.trim_start().starts_with("skipped: ");
     let lines = case.lines().flat_map(|line| line.rsplit('>').next());
     lines
@@ -120,12 +120,15 @@ fn count_ignored(listed: &Value, counts: &mut Counts) {
         let left_out = cases.filter(|(_, case)| {
             case.pointer("/filter-match/status").and_then(Value::as_str) == Some("mismatch")
         });
-        counts.entry(net(binary).to_owned()).or_default().ignored += left_out.count();
+        counts
+            .entry(suite_name(binary).to_owned())
+            .or_default()
+            .ignored += left_out.count();
     }
 }
 
 /// Maps a nextest binary ID (`package`, `package::test` or `package::kind/name`) to its suite.
-fn net(binary: &str) -> &str {
+fn suite_name(binary: &str) -> &str {
     let (package, target) = binary.split_once("::").unwrap_or((binary, ""));
     match package {
         "aegis-updates" if target.is_empty() || target.contains('/') => "library",
@@ -142,12 +145,14 @@ fn table(counts: &Counts) -> String {
         "{:<12}{:>8}{:>8}{:>9}{:>9}\n",
         "suite", "passed", "failed", "skipped", "ignored"
     );
-    let first = NETS.into_iter().filter_map(|net| counts.get_key_value(net));
+    let first = SUITES
+        .into_iter()
+        .filter_map(|suite_name| counts.get_key_value(suite_name));
     let rest = counts
         .iter()
-        .filter(|(net, _)| !NETS.contains(&net.as_str()));
+        .filter(|(suite_name, _)| !SUITES.contains(&suite_name.as_str()));
     for (
-        net,
+        suite_name,
         Count {
             passed,
             failed,
@@ -157,7 +162,7 @@ fn table(counts: &Counts) -> String {
     ) in first.chain(rest)
     {
         text.push_str(&format!(
-            "{net:<12}{passed:>8}{failed:>8}{skipped:>9}{ignored:>9}\n"
+            "{suite_name:<12}{passed:>8}{failed:>8}{skipped:>9}{ignored:>9}\n"
         ));
     }
     text
@@ -170,19 +175,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_binary_belongs_to_one_net() {
-        assert_eq!(net("aegis-updates"), "library");
-        assert_eq!(net("aegis-updates::bin/aegis-updates"), "library");
-        assert_eq!(net("aegis-updates::example/reference-node"), "library");
-        assert_eq!(net("aegis-updates::daemons"), "daemons");
-        assert_eq!(net("aegis-updates-raft"), "raft");
-        assert_eq!(net("aegis-updates-raft::suite"), "raft");
-        assert_eq!(net("aegis-updates-raft::cluster"), "cluster");
-        assert_eq!(net("xtask::bin/xtask"), "xtask");
+    fn binary_id_maps_to_suite() {
+        assert_eq!(suite_name("aegis-updates"), "library");
+        assert_eq!(suite_name("aegis-updates::bin/aegis-updates"), "library");
+        assert_eq!(
+            suite_name("aegis-updates::example/reference-node"),
+            "library"
+        );
+        assert_eq!(suite_name("aegis-updates::daemons"), "daemons");
+        assert_eq!(suite_name("aegis-updates-raft"), "raft");
+        assert_eq!(suite_name("aegis-updates-raft::suite"), "raft");
+        assert_eq!(suite_name("aegis-updates-raft::cluster"), "cluster");
+        assert_eq!(suite_name("xtask::bin/xtask"), "xtask");
     }
 
     #[test]
-    fn a_run_is_counted_by_outcome() {
+    fn junit_cases_are_counted_by_outcome() {
         let junit = r#"<testsuite name="aegis-updates::tidy" tests="3">
             <testcase name="a" classname="aegis-updates::tidy" time="0.1"/>
             <testcase name="b" classname="aegis-updates::tidy" time="0.1">
@@ -208,7 +216,7 @@ ok</system-out></testcase>
     }
 
     #[test]
-    fn what_the_listing_leaves_out_is_ignored() {
+    fn filtered_tests_count_as_ignored() {
         let listed = json!({"rust-suites": {"aegis-updates::cluster": {"testcases": {
             "long": {"ignored": true, "filter-match": {"status": "mismatch", "reason": "ignored"}},
             "short": {"ignored": false, "filter-match": {"status": "matches"}}
@@ -219,7 +227,7 @@ ok</system-out></testcase>
     }
 
     #[test]
-    fn the_table_has_a_row_for_an_empty_net_and_for_an_unknown_one() {
+    fn table_includes_empty_and_unknown_suites() {
         let mut counts = Counts::new();
         counts.insert("golden".into(), Count::default());
         counts.insert(

@@ -5,12 +5,12 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use crate::setup::{self, FEATURES};
-use crate::step::{Failure, run, say, shown};
+use crate::step::{Failure, format_command, log, run};
 
-pub fn verb(arguments: &[String]) -> Result<(), Failure> {
-    let ready = setup::ready()?;
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
+    let build_env = setup::build_env()?;
     // Reuse the `dev` build if there is one. Building the tests produces everything needed here.
-    let (profile, directory) = if ready
+    let (profile, directory) = if build_env
         .target_directory()
         .join("debug/aegis-updates")
         .exists()
@@ -19,21 +19,24 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     } else {
         ("demo", "demo")
     };
-    run(ready
+    run(build_env
         .cargo()
         .args(["build", "--workspace", "--profile", profile])
         .args(["--bin", "aegis-updates", "--bin", "aegis-updates-demo"])
         .args(["--example", "reference-node"])
         .args(FEATURES))?;
-    let built = ready.target_directory().join(directory);
+    let built = build_env.target_directory().join(directory);
     let mut demo = Command::new(built.join("aegis-updates-demo"));
     demo.arg("--updater")
         .arg(built.join("aegis-updates"))
         .arg("--reference-node")
         .arg(built.join("examples").join("reference-node"))
         .args(arguments);
-    say(shown(&demo));
+    log(format_command(&demo));
     // With `exec`, the demo gets the terminal and its signals, and sets the exit status.
     let error = demo.exec();
-    Err(Failure(format!("cannot start {}: {error}", shown(&demo))))
+    Err(Failure(format!(
+        "cannot start {}: {error}",
+        format_command(&demo)
+    )))
 }

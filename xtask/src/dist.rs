@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::setup::{self, Ready};
-use crate::step::{Failure, answer, at, run, say};
+use crate::setup::{self, BuildEnv};
+use crate::step::{Failure, capture_stdout, error_at, log, run};
 
 const UNIT: &str = "deploy/systemd/aegis-updates.service";
 const EXAMPLES: [&str; 6] = [
@@ -19,38 +19,41 @@ const EXAMPLES: [&str; 6] = [
     "deploy/grafana/aegis-updates.json",
 ];
 /// The Cargo profile of the packaged binary. It takes twice as long to compile as `release`.
-pub const SMALL: &str = "small";
+pub const DIST_PROFILE: &str = "small";
 const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
 
-pub fn verb(arguments: &[String]) -> Result<(), Failure> {
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
         return Err(Failure(format!(
             "dist takes no arguments, got {argument:?}"
         )));
     }
-    let made = package(&setup::ready()?, SMALL)?;
-    say(format!(
+    let deb = package(&setup::build_env()?, DIST_PROFILE)?;
+    log(format!(
         "to install, run as root on each host: apt install {}",
-        made.display()
+        deb.display()
     ));
     Ok(())
 }
 
 /// Builds `aegis-updates` with the given Cargo profile and returns its path.
-pub fn program(ready: &Ready, profile: &str) -> Result<PathBuf, Failure> {
-    run(ready
+pub fn program(build_env: &BuildEnv, profile: &str) -> Result<PathBuf, Failure> {
+    run(build_env
         .cargo()
         .args(["build", "--profile", profile, "--package", "aegis-updates"])
         .args(["--bin", "aegis-updates"]))?;
-    Ok(ready.target_directory().join(profile).join("aegis-updates"))
+    Ok(build_env
+        .target_directory()
+        .join(profile)
+        .join("aegis-updates"))
 }
 
 /// Builds the Debian package with the given Cargo profile and returns its path.
-pub fn package(ready: &Ready, profile: &str) -> Result<PathBuf, Failure> {
-    let program = program(ready, profile)?;
-    let target = ready.target_directory();
+pub fn package(build_env: &BuildEnv, profile: &str) -> Result<PathBuf, Failure> {
+    let program = program(build_env, profile)?;
+    let target = build_env.target_directory();
     let package = Package {
-        workspace: ready.workspace(),
+        workspace: build_env.workspace(),
         program: &program,
         version: env!("CARGO_PKG_VERSION"),
     };
@@ -65,27 +68,27 @@ struct Package<'a> {
 
 impl Package<'_> {
     fn build(&self, out: &Path) -> Result<PathBuf, Failure> {
-        let architecture = answer(Command::new("dpkg").arg("--print-architecture"))?;
+        let architecture = capture_stdout(Command::new("dpkg").arg("--print-architecture"))?;
         let architecture = architecture.trim();
         // Depend on this machine's glibc version, the oldest that the binary is known to run on.
-        let libc = answer(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
+        let libc = capture_stdout(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
         let libc = libc.trim().trim_start_matches("glibc ").to_owned();
         let root = out.join("root");
         if root.exists() {
-            fs::remove_dir_all(&root).map_err(at(root.display()))?;
+            fs::remove_dir_all(&root).map_err(error_at(root.display()))?;
         }
-        let program = self.put(self.program, &root.join("usr/bin"), 0o755)?;
+        let program = self.install_file(self.program, &root.join("usr/bin"), 0o755)?;
         run(Command::new("strip").arg(&program))?;
         let unit = self.workspace.join(UNIT);
-        self.put(&unit, &root.join("usr/lib/systemd/system"), 0o644)?;
+        self.install_file(&unit, &root.join("usr/lib/systemd/system"), 0o644)?;
         for example in EXAMPLES {
             let to = root.join("usr/share/doc/aegis-updates/examples");
-            self.put(&self.workspace.join(example), &to, 0o644)?;
+            self.install_file(&self.workspace.join(example), &to, 0o644)?;
         }
         let control = root.join("DEBIAN");
         for script in SCRIPTS {
             let script = self.workspace.join("deploy/debian").join(script);
-            self.put(&script, &control, 0o755)?;
+            self.install_file(&script, &control, 0o755)?;
         }
         let text = format!(
             "Package: aegis-updates\nVersion: {}\nArchitecture: {architecture}\nSection: database\nPriority: optional\n\
@@ -96,20 +99,20 @@ impl Package<'_> {
             self.version
         );
         let file = control.join("control");
-        fs::write(&file, text).map_err(at(file.display()))?;
-        let made = out.join(format!("aegis-updates_{}_{architecture}.deb", self.version));
+        fs::write(&file, text).map_err(error_at(file.display()))?;
+        let deb = out.join(format!("aegis-updates_{}_{architecture}.deb", self.version));
         run(Command::new("dpkg-deb")
             .args(["--root-owner-group", "--build"])
-            .args([&root, &made]))?;
-        Ok(made)
+            .args([&root, &deb]))?;
+        Ok(deb)
     }
 
-    fn put(&self, file: &Path, directory: &Path, mode: u32) -> Result<PathBuf, Failure> {
-        fs::create_dir_all(directory).map_err(at(directory.display()))?;
+    fn install_file(&self, file: &Path, directory: &Path, mode: u32) -> Result<PathBuf, Failure> {
+        fs::create_dir_all(directory).map_err(error_at(directory.display()))?;
         let to = directory.join(file.file_name().unwrap_or_default());
-        fs::copy(file, &to).map_err(at(file.display()))?;
+        fs::copy(file, &to).map_err(error_at(file.display()))?;
         let mode = fs::Permissions::from_mode(mode);
-        fs::set_permissions(&to, mode).map_err(at(to.display()))?;
+        fs::set_permissions(&to, mode).map_err(error_at(to.display()))?;
         Ok(to)
     }
 }
@@ -121,7 +124,7 @@ mod tests {
     /// Runs dpkg with a separate root. The maintainer scripts see `DPKG_ROOT` and do not touch this
     /// machine's systemd.
     fn dpkg(root: &Path, arguments: &[&str]) {
-        let done = Command::new("dpkg")
+        let output = Command::new("dpkg")
             .arg(format!("--root={}", root.display()))
             .args([
                 "--force-script-chrootless",
@@ -131,11 +134,11 @@ mod tests {
             .args(arguments)
             .output()
             .unwrap();
-        assert!(done.status.success(), "{arguments:?}: {done:?}");
+        assert!(output.status.success(), "{arguments:?}: {output:?}");
     }
 
     #[test]
-    fn the_package_is_installed_upgraded_and_leaves_nothing() {
+    fn package_installs_upgrades_and_purges() {
         if !crate::step::succeeds(Command::new("dpkg-deb").arg("--version")) {
             println!("skipped: needs dpkg-deb");
             return;
@@ -155,8 +158,8 @@ mod tests {
                 program: &program,
                 version,
             };
-            let made = package.build(&directory.join(version)).unwrap();
-            dpkg(&host, &["--install", made.to_str().unwrap()]);
+            let deb = package.build(&directory.join(version)).unwrap();
+            dpkg(&host, &["--install", deb.to_str().unwrap()]);
             assert!(host.join("usr/bin/aegis-updates").exists());
             fs::create_dir_all(&state).unwrap();
             fs::write(state.join("member.json"), "{}").unwrap();

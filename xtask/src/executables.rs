@@ -4,18 +4,18 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::setup::{FEATURES, Ready};
-use crate::step::{Failure, at, run};
+use crate::setup::{BuildEnv, FEATURES};
+use crate::step::{Failure, error_at, run};
 
 /// How a test binary is compiled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Build {
     /// The `dev` profile, which reuses the artifacts of normal builds and tests.
-    Daily,
+    Dev,
     /// Optimized, with assertions enabled. The extra minutes of compilation pay off in a long run.
-    Optimised,
+    Optimized,
     /// The unmodified release profile, for benchmarks.
-    Released,
+    Release,
 }
 
 /// Packages that keep debug assertions and overflow checks in an optimized build. The rest use the
@@ -36,8 +36,8 @@ impl Build {
     /// Returns the extra `--config` arguments for cargo.
     fn settings(self) -> Vec<String> {
         let packages = match self {
-            Self::Daily | Self::Released => &[][..],
-            Self::Optimised => &CHECKED,
+            Self::Dev | Self::Release => &[][..],
+            Self::Optimized => &CHECKED,
         };
         let each = packages.iter().flat_map(|package| {
             CHECKS.map(|check| format!("--config=profile.release.package.{package}.{check}"))
@@ -47,45 +47,45 @@ impl Build {
 }
 
 /// Builds the test binary `name` if necessary, and returns its path.
-pub fn built(ready: &Ready, name: &str, how: Build) -> Result<PathBuf, Failure> {
+pub fn build_test(build_env: &BuildEnv, name: &str, mode: Build) -> Result<PathBuf, Failure> {
     // Tests spawn the binaries and examples, but `cargo test` builds examples only as test
     // harnesses.
-    let mut started = ready.cargo();
-    started.args(["build", "--workspace", "--bins", "--examples"]);
-    let mut build = ready.cargo();
+    let mut build_binaries = build_env.cargo();
+    build_binaries.args(["build", "--workspace", "--bins", "--examples"]);
+    let mut build = build_env.cargo();
     build
         .args(["test", "--workspace", "--no-run"])
         .args(["--message-format", "json-render-diagnostics"]);
-    match how {
-        Build::Daily => build.arg("--all-targets"),
-        Build::Optimised | Build::Released => {
-            started.arg("--release");
+    match mode {
+        Build::Dev => build.arg("--all-targets"),
+        Build::Optimized | Build::Release => {
+            build_binaries.arg("--release");
             build.args(["--release", "--test", name])
         }
     };
-    for command in [&mut started, &mut build] {
-        command.args(FEATURES).args(how.settings());
+    for command in [&mut build_binaries, &mut build] {
+        command.args(FEATURES).args(mode.settings());
     }
-    if how != Build::Released {
-        run(&mut started)?;
+    if mode != Build::Release {
+        run(&mut build_binaries)?;
     }
-    of(&mut build, name)
+    build_and_locate(&mut build, name)
 }
 
 /// Builds only the test binary `name`. Use it in an empty target directory, for a test that spawns
 /// no other binary.
-pub fn built_alone(ready: &Ready, name: &str) -> Result<PathBuf, Failure> {
-    let mut build = ready.cargo();
+pub fn build_test_only(build_env: &BuildEnv, name: &str) -> Result<PathBuf, Failure> {
+    let mut build = build_env.cargo();
     build
         .args(["test", "--workspace", "--no-run", "--test", name])
         .args(["--message-format", "json-render-diagnostics"])
         .args(FEATURES);
-    of(&mut build, name)
+    build_and_locate(&mut build, name)
 }
 
 /// How many seeds the replay suite will run. Many seeds justify a slower, optimizing build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seeds {
+pub enum SeedCount {
     Few,
     Many,
 }
@@ -95,39 +95,39 @@ pub enum Seeds {
 /// The suite needs tokio's seeded scheduler (`--cfg tokio_unstable`), so everything that depends on
 /// tokio is recompiled. It uses a separate target directory, because otherwise each build would
 /// invalidate the other.
-pub fn replayed(ready: &Ready, seeds: Seeds) -> Result<PathBuf, Failure> {
-    let mut build = ready.cargo();
+pub fn build_replay(build_env: &BuildEnv, seeds: SeedCount) -> Result<PathBuf, Failure> {
+    let mut build = build_env.cargo();
     build
         .args(["test", "--package", "aegis-updates", "--test", REPLAY])
         .args(["--features", "testing,replay", "--no-run"])
         .args(["--message-format", "json-render-diagnostics"])
         .arg("--target-dir")
-        .arg(ready.target_directory().join(REPLAY))
+        .arg(build_env.target_directory().join(REPLAY))
         .env("RUSTFLAGS", "--cfg tokio_unstable");
-    if seeds == Seeds::Many {
+    if seeds == SeedCount::Many {
         for package in ["aegis-updates", "aegis-updates-raft"] {
             let level = format!("profile.dev.package.{package}.opt-level=1");
             build.args(["--config", &level]);
         }
     }
-    of(&mut build, REPLAY)
+    build_and_locate(&mut build, REPLAY)
 }
 
 const REPLAY: &str = "replay";
 
 /// Runs a `cargo test --no-run` command and finds the binary `name` in its JSON output.
-fn of(build: &mut Command, name: &str) -> Result<PathBuf, Failure> {
-    let output = build.output().map_err(at("cargo test --no-run"))?;
+fn build_and_locate(build: &mut Command, name: &str) -> Result<PathBuf, Failure> {
+    let output = build.output().map_err(error_at("cargo test --no-run"))?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        return Err(Failure(said));
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        return Err(Failure(stderr));
     }
     let text = String::from_utf8_lossy(&output.stdout);
-    let found = text.lines().find_map(|line| executable(line, name));
+    let found = text.lines().find_map(|line| parse_executable(line, name));
     found.ok_or_else(|| Failure(format!("cargo built no test binary named {name}")))
 }
 
-fn executable(line: &str, name: &str) -> Option<PathBuf> {
+fn parse_executable(line: &str, name: &str) -> Option<PathBuf> {
     let message: serde_json::Value = serde_json::from_str(line).ok()?;
     let target = &message["target"];
     let is_test = target["kind"][0] == "test" && target["name"] == name;
@@ -140,12 +140,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_executable_is_found_by_its_test() {
+    fn parses_executable_path_by_test_name() {
         let line = r#"{"target":{"kind":["test"],"name":"sweeps"},"executable":"/x/sweeps-1"}"#;
         assert_eq!(
-            executable(line, "sweeps"),
+            parse_executable(line, "sweeps"),
             Some(PathBuf::from("/x/sweeps-1"))
         );
-        assert_eq!(executable(line, "daemons"), None);
+        assert_eq!(parse_executable(line, "daemons"), None);
     }
 }

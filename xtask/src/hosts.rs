@@ -8,12 +8,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::aegis::{self, NEW, OLD, server};
+use crate::aegis::{self, NEW, OLD, ensure_server};
 use crate::dist;
-use crate::setup::{self, FEATURES, Ready};
-use crate::step::{Failure, at, run};
+use crate::setup::{self, BuildEnv, FEATURES};
+use crate::step::{Failure, error_at, run};
 
-pub fn verb(arguments: &[String]) -> Result<(), Failure> {
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let (manager, real) = match words.as_slice() {
         [manager @ ("systemd" | "pm2")] => (*manager, false),
@@ -25,48 +25,52 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
             ));
         }
     };
-    let ready = setup::ready()?;
-    let package = dist::package(&ready, "release")?;
+    let build_env = setup::build_env()?;
+    let package = dist::package(&build_env, "release")?;
     let releases = if real {
-        vec![(OLD, server(&ready, OLD)?), (NEW, server(&ready, NEW)?)]
+        vec![
+            (OLD, ensure_server(&build_env, OLD)?),
+            (NEW, ensure_server(&build_env, NEW)?),
+        ]
     } else {
-        minted(&ready)?
+        mint_releases(&build_env)?
     };
-    let mut play = Command::new("bash");
-    ready.tell(&mut play);
-    play.arg(ready.workspace().join("tests/lab/kept.sh"))
+    let mut script = Command::new("bash");
+    build_env.set_env(&mut script);
+    script
+        .arg(build_env.workspace().join("tests/lab/kept.sh"))
         .arg(manager)
         .arg(package);
     for (version, path) in releases {
-        play.arg(format!("{version}={}", path.display()));
+        script.arg(format!("{version}={}", path.display()));
     }
-    run(&mut play)
+    run(&mut script)
 }
 
 /// Rolls the real aegis-server and rolls it back, with writes to every data model.
 fn data_checks(manager: &str) -> Result<(), Failure> {
-    let ready = setup::ready()?;
-    run(ready
+    let build_env = setup::build_env()?;
+    run(build_env
         .cargo()
         .env("MANAGER", manager)
-        .env("PACKAGE", dist::package(&ready, "release")?)
-        .env(aegis::VARIABLE, aegis::servers(&ready)?)
+        .env("PACKAGE", dist::package(&build_env, "release")?)
+        .env(aegis::ENV_VAR, aegis::ensure_servers(&build_env)?)
         .args(["test", "--workspace", "--test", "daemons"])
         .args(FEATURES)
         .args(["--", "--ignored", "--nocapture", "real_aegis::packaged"]))
 }
 
 /// Creates three releases of the reference node, the test database. The last never becomes healthy.
-fn minted(ready: &Ready) -> Result<Vec<(&'static str, PathBuf)>, Failure> {
-    run(ready
+fn mint_releases(build_env: &BuildEnv) -> Result<Vec<(&'static str, PathBuf)>, Failure> {
+    run(build_env
         .cargo()
         .args(["build", "--workspace", "--examples"])
         .args(FEATURES))?;
-    let node = ready
+    let node = build_env
         .target_directory()
         .join("debug/examples/reference-node");
-    let out = ready.target_directory().join("hosts");
-    fs::create_dir_all(&out).map_err(at(out.display()))?;
+    let out = build_env.target_directory().join("hosts");
+    fs::create_dir_all(&out).map_err(error_at(out.display()))?;
     let releases = [
         ("1.0.0", "none"),
         ("1.1.0", "none"),

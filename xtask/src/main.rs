@@ -34,7 +34,7 @@ mod step;
 
 use std::process::ExitCode;
 
-use step::{Failure, say};
+use step::{Failure, log};
 
 const USAGE: &str = "\
 usage: cargo xtask <command> [arguments]
@@ -76,34 +76,34 @@ Benchmarks:
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match dispatched(&arguments) {
+    match dispatch(&arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            say(format!("FAILED: {failure}"));
+            log(format!("FAILED: {failure}"));
             ExitCode::FAILURE
         }
     }
 }
 
-fn dispatched(arguments: &[String]) -> Result<(), Failure> {
+fn dispatch(arguments: &[String]) -> Result<(), Failure> {
     match arguments.split_first() {
         // The second name in an arm is an undocumented alias.
-        Some((verb, rest)) => match verb.as_str() {
-            "test" => test::verb(rest),
-            "demo" => demo::verb(rest),
+        Some((command, rest)) => match command.as_str() {
+            "test" => test::execute(rest),
+            "demo" => demo::execute(rest),
             "fixture" => released::fixture(rest),
             "upgrade" => released::upgrade(rest),
-            "dist" => dist::verb(rest),
-            "real-aegis" | "aegis" => aegis::verb(rest),
-            "lab" | "hosts" => hosts::verb(rest),
-            "crash-matrix" | "matrix" => matrix::verb(rest),
-            "measure" => measure::verb(rest),
-            "bench" => bench::verb(rest),
-            "setup" => setup::verb(rest),
-            "suites" | "nets" => nets::verb(rest),
-            "seeded-bugs" | "canaries" => canaries::verb(rest),
-            "mutants" => mutants::verb(rest),
-            "simulate" => simulate::verb(rest),
+            "dist" => dist::execute(rest),
+            "real-aegis" | "aegis" => aegis::execute(rest),
+            "lab" | "hosts" => hosts::execute(rest),
+            "crash-matrix" | "matrix" => matrix::execute(rest),
+            "measure" => measure::execute(rest),
+            "bench" => bench::execute(rest),
+            "setup" => setup::execute(rest),
+            "suites" | "nets" => nets::execute(rest),
+            "seeded-bugs" | "canaries" => canaries::execute(rest),
+            "mutants" => mutants::execute(rest),
+            "simulate" => simulate::execute(rest),
             "help" | "--help" | "-h" => {
                 println!("{USAGE}");
                 Ok(())

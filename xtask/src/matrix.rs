@@ -4,20 +4,20 @@
 use crate::setup::{self, FEATURES};
 use crate::step::{Failure, run};
 
-pub fn verb(arguments: &[String]) -> Result<(), Failure> {
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
         return Err(Failure(format!(
             "crash-matrix takes no arguments, got {argument:?}"
         )));
     }
-    let ready = setup::ready()?;
-    run(ready
+    let build_env = setup::build_env()?;
+    run(build_env
         .cargo()
         .args(["build", "--workspace", "--bins", "--examples"])
         .args(FEATURES))?;
     // Use `cargo test`, which prints rows as they finish. Nextest would time out a test that runs
     // for most of an hour.
-    run(ready
+    run(build_env
         .cargo()
         .args(["test", "--test", "daemons"])
         .args(FEATURES)

@@ -7,7 +7,7 @@ use crate::aegis;
 use crate::setup::{self, FEATURES};
 use crate::step::{Failure, run};
 
-const KNOWN: &str = "  failover [--frozen] [--count N]
+const BENCHMARKS: &str = "  failover [--frozen] [--count N]
   handoff [--count N]
   calm [--minutes N] [--busy THREADS]
   away [--count N]
@@ -19,10 +19,14 @@ const KNOWN: &str = "  failover [--frozen] [--count N]
   crowd [--minutes N]
 Benchmarks that run real daemons accept --program FILE to measure another build.";
 
-pub fn verb(arguments: &[String]) -> Result<(), Failure> {
-    let usage = || Failure(format!("usage: cargo xtask measure <benchmark>\n{KNOWN}"));
-    let (what, mut rest) = arguments.split_first().ok_or_else(usage)?;
-    let tests: &[(&str, &str)] = match what.as_str() {
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
+    let usage = || {
+        Failure(format!(
+            "usage: cargo xtask measure <benchmark>\n{BENCHMARKS}"
+        ))
+    };
+    let (benchmark, mut rest) = arguments.split_first().ok_or_else(usage)?;
+    let tests: &[(&str, &str)] = match benchmark.as_str() {
         "failover" => &[("daemons", "measure::failover::failover")],
         "handoff" => &[("daemons", "measure::leadership::handoff")],
         "away" => &[("daemons", "measure::away::away")],
@@ -63,19 +67,19 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
         variables.push((variable, value));
         rest = others;
     }
-    let ready = setup::ready()?;
-    if what == "rehearsal" {
+    let build_env = setup::build_env()?;
+    if benchmark == "rehearsal" {
         variables.push((
-            aegis::VARIABLE,
-            aegis::servers(&ready)?.display().to_string(),
+            aegis::ENV_VAR,
+            aegis::ensure_servers(&build_env)?.display().to_string(),
         ));
     }
-    run(ready
+    run(build_env
         .cargo()
         .args(["build", "--workspace", "--bins", "--examples"])
         .args(FEATURES))?;
     tests.iter().try_for_each(|(binary, test)| {
-        run(ready
+        run(build_env
             .cargo()
             .envs(variables.clone())
             .args(["test", "--test", binary])

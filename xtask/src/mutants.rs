@@ -5,11 +5,11 @@
 //! exclusions with reasons. CI does not run this, because every mutant needs a compilation.
 
 use crate::setup::{self, FEATURES};
-use crate::step::{Failure, at, cargo, run, succeeds};
+use crate::step::{Failure, cargo, error_at, run, succeeds};
 
 /// The modules that contain the rules. The other pure modules mostly define types and messages,
 /// which the API and CLI tests cover.
-const DEFAULT: [&str; 4] = [
+const DEFAULT_FILES: [&str; 4] = [
     "crates/core/src/base/**",
     "crates/core/src/state_machine/**",
     "crates/core/src/decision/**",
@@ -18,31 +18,31 @@ const DEFAULT: [&str; 4] = [
 const SEEDS: &str = "60";
 /// Simulation tests to skip. They take longer than all other tests together, and catch the same
 /// mutants as the seeds.
-const SLOW: [&str; 2] = ["explorer", "the_same_seed"];
+const SLOW_TESTS: [&str; 2] = ["explorer", "the_same_seed"];
 
-pub fn verb(files: &[String]) -> Result<(), Failure> {
+pub fn execute(files: &[String]) -> Result<(), Failure> {
     if !succeeds(cargo().args(["mutants", "--version"])) {
         return Err(Failure(
             "cargo-mutants is missing: cargo install cargo-mutants --locked".to_owned(),
         ));
     }
-    let ready = setup::ready()?;
-    let place = ready.target_directory().join("mutants");
-    let mut command = ready.cargo();
+    let build_env = setup::build_env()?;
+    let directory = build_env.target_directory().join("mutants");
+    let mut command = build_env.cargo();
     command.args(["mutants", "--package", "aegis-updates"]);
-    command.args(FEATURES).arg("--output").arg(&place);
-    let default = DEFAULT.map(str::to_owned);
+    command.args(FEATURES).arg("--output").arg(&directory);
+    let default = DEFAULT_FILES.map(str::to_owned);
     for file in if files.is_empty() { &default } else { files } {
         command.args(["--file", file]);
     }
-    std::fs::create_dir_all(&place).map_err(at(place.display()))?;
+    std::fs::create_dir_all(&directory).map_err(error_at(directory.display()))?;
     run(command
         .args(["--cargo-arg=--lib", "--cargo-arg=--test=simulation"])
         .args(["--", "--"])
-        .args(SLOW.map(|test| ["--skip", test]).concat())
+        .args(SLOW_TESTS.map(|test| ["--skip", test]).concat())
         .env("SEEDS", SEEDS)
         .env("FAILURES", "1")
         // A separate, persistent target directory, so that other tests never pick up a mutated
         // binary.
-        .env("CARGO_TARGET_DIR", place.join("build")))
+        .env("CARGO_TARGET_DIR", directory.join("build")))
 }

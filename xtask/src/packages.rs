@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::step::{Failure, run, say, succeeds};
+use crate::step::{Failure, log, run, succeeds};
 
 /// Debian's path for libfaketime. Without it, the daemon tests omit clock changes.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
@@ -54,19 +54,19 @@ pub fn install_missing() -> Result<(), Failure> {
         apt_get: succeeds(Command::new("apt-get").arg("--version")),
         sudo: succeeds(Command::new("sudo").args(["-n", "true"])),
     };
-    match decision(&machine) {
+    match decide(&machine) {
         Decision::Nothing => Ok(()),
         Decision::Install {
             packages,
             through_sudo,
         } => {
-            say(format!("installing {}", packages.join(" ")));
+            log(format!("installing {}", packages.join(" ")));
             run(apt_get(through_sudo).args(["update"]))?;
             run(apt_get(through_sudo)
                 .args(["install", "--yes", "--no-install-recommends"])
                 .args(packages))
         }
-        Decision::Tell { line } => Err(Failure(format!(
+        Decision::ShowCommand { line } => Err(Failure(format!(
             "building RocksDB needs packages that this user cannot install. Install them and try again:\n  {line}"
         ))),
     }
@@ -91,12 +91,12 @@ enum Decision {
         packages: Vec<&'static str>,
         through_sudo: bool,
     },
-    Tell {
+    ShowCommand {
         line: String,
     },
 }
 
-fn decision(machine: &Machine) -> Decision {
+fn decide(machine: &Machine) -> Decision {
     let mut packages = Vec::new();
     if !machine.cxx {
         packages.push("g++");
@@ -126,7 +126,7 @@ fn decision(machine: &Machine) -> Decision {
         };
     }
     let install = format!("apt-get install --yes {}", packages.join(" "));
-    Decision::Tell {
+    Decision::ShowCommand {
         line: if machine.root {
             install
         } else {
@@ -162,7 +162,7 @@ fn effective_uid(status: &str) -> Option<u32> {
 fn has_libclang() -> bool {
     if let Some(path) = std::env::var_os("LIBCLANG_PATH") {
         let path = PathBuf::from(path);
-        return path.is_file() || holds_libclang(&path);
+        return path.is_file() || contains_libclang(&path);
     }
     let versions = fs::read_dir("/usr/lib")
         .into_iter()
@@ -176,10 +176,10 @@ fn has_libclang() -> bool {
             "/usr/lib".into(),
             "/usr/local/lib".into(),
         ])
-        .any(|home| holds_libclang(&home))
+        .any(|home| contains_libclang(&home))
 }
 
-fn holds_libclang(directory: &Path) -> bool {
+fn contains_libclang(directory: &Path) -> bool {
     let names = fs::read_dir(directory)
         .into_iter()
         .flatten()
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn nothing_missing_changes_nothing() {
         assert_eq!(
-            decision(&Machine {
+            decide(&Machine {
                 cxx: true,
                 libclang: true,
                 ..BARE
@@ -229,16 +229,16 @@ mod tests {
             packages: vec!["g++", "clang", "libclang-dev"],
             through_sudo: false,
         };
-        assert_eq!(decision(&BARE), all);
+        assert_eq!(decide(&BARE), all);
         let clang = Decision::Install {
             packages: vec!["clang", "libclang-dev"],
             through_sudo: false,
         };
-        assert_eq!(decision(&Machine { cxx: true, ..BARE }), clang);
+        assert_eq!(decide(&Machine { cxx: true, ..BARE }), clang);
     }
 
     #[test]
-    fn what_only_tests_need_is_installed_or_left_out() {
+    fn test_tools_are_optional() {
         let built = Machine {
             cxx: true,
             libclang: true,
@@ -250,9 +250,9 @@ mod tests {
             packages: vec!["strace", "libfaketime"],
             through_sudo: false,
         };
-        assert_eq!(decision(&built), strace);
+        assert_eq!(decide(&built), strace);
         assert_eq!(
-            decision(&Machine {
+            decide(&Machine {
                 root: false,
                 ..built
             }),
@@ -261,13 +261,13 @@ mod tests {
     }
 
     #[test]
-    fn a_user_with_sudo_installs_through_it() {
+    fn non_root_user_installs_with_sudo() {
         let expected = Decision::Install {
             packages: vec!["g++"],
             through_sudo: true,
         };
         assert_eq!(
-            decision(&Machine {
+            decide(&Machine {
                 libclang: true,
                 root: false,
                 sudo: true,
@@ -278,25 +278,25 @@ mod tests {
     }
 
     #[test]
-    fn others_are_told_the_exact_line() {
+    fn unprivileged_user_is_shown_the_command() {
         let user = Machine {
             cxx: true,
             root: false,
             ..BARE
         };
         let line = "sudo apt-get install --yes clang libclang-dev".to_owned();
-        assert_eq!(decision(&user), Decision::Tell { line });
+        assert_eq!(decide(&user), Decision::ShowCommand { line });
         let elsewhere = Machine {
             cxx: true,
             apt_get: false,
             ..BARE
         };
         let line = "apt-get install --yes clang libclang-dev".to_owned();
-        assert_eq!(decision(&elsewhere), Decision::Tell { line });
+        assert_eq!(decide(&elsewhere), Decision::ShowCommand { line });
     }
 
     #[test]
-    fn the_effective_user_is_the_second_number() {
+    fn parses_effective_uid() {
         assert_eq!(
             effective_uid("Name:\tx\nUid:\t1000\t0\t1000\t1000\n"),
             Some(0)
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_c_library_of_clang_counts() {
+    fn is_libclang_matches_only_the_shared_c_library() {
         for name in [
             "libclang.so",
             "libclang.so.1",

@@ -5,13 +5,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::step::{at, run, say};
+use crate::step::{error_at, log, run};
 
 const VERSION: &str = "7.0.4";
 
 /// Environment variable that gives tests the path to PM2. It must not start with `PM2`, because PM2
 /// itself reads such variables.
-pub const VARIABLE: &str = "TESTED_PM2";
+pub const ENV_VAR: &str = "TESTED_PM2";
 
 /// Returns the path to PM2, installing it if necessary. If that fails, prints the reason and
 /// returns `None`.
@@ -24,8 +24,8 @@ pub fn program() -> Option<PathBuf> {
     if program.is_file() {
         return Some(program);
     }
-    let made = fs::create_dir_all(&directory).map_err(at(directory.display()));
-    let installed = made.and_then(|()| {
+    let created = fs::create_dir_all(&directory).map_err(error_at(directory.display()));
+    let installed = created.and_then(|()| {
         let mut npm = Command::new("npm");
         npm.args(["install", "--silent", "--no-fund", "--no-audit", "--prefix"])
             .arg(&directory)
@@ -35,7 +35,7 @@ pub fn program() -> Option<PathBuf> {
     match installed {
         Ok(()) => Some(program),
         Err(failure) => {
-            say(format!(
+            log(format!(
                 "cannot install PM2, so its tests will be skipped: {failure}"
             ));
             None

@@ -10,14 +10,14 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::step::{Failure, at, run, say, succeeds};
+use crate::step::{Failure, error_at, log, run, succeeds};
 
 const PINNED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/python.txt");
 /// Marker file, written last. A directory without it is an incomplete installation.
-const READY: &str = "ready";
+const READY_MARKER: &str = "ready";
 
 /// Environment variable that gives tests the path to the interpreter.
-pub const VARIABLE: &str = "TESTED_PYTHON";
+pub const ENV_VAR: &str = "TESTED_PYTHON";
 
 /// Returns the interpreter of the virtual environment, creating it if necessary. If that fails,
 /// prints the reason and returns `None`.
@@ -30,13 +30,13 @@ pub fn program() -> Option<PathBuf> {
         .join("aegis-updates")
         .join(format!("python-{:016x}", hasher.finish()));
     let program = directory.join("bin/python3");
-    if directory.join(READY).is_file() {
+    if directory.join(READY_MARKER).is_file() {
         return Some(program);
     }
-    match installed(&directory) {
+    match install(&directory) {
         Ok(()) => Some(program),
         Err(failure) => {
-            say(format!(
+            log(format!(
                 "cannot install the Python packages, so their tests will be skipped: {failure}"
             ));
             None
@@ -44,14 +44,14 @@ pub fn program() -> Option<PathBuf> {
     }
 }
 
-fn installed(directory: &Path) -> Result<(), Failure> {
+fn install(directory: &Path) -> Result<(), Failure> {
     if !succeeds(Command::new("python3").args(["-m", "venv", "--help"])) {
         return Err(Failure(
             "python3 with the venv module is not available".to_owned(),
         ));
     }
     if directory.exists() {
-        fs::remove_dir_all(directory).map_err(at(directory.display()))?;
+        fs::remove_dir_all(directory).map_err(error_at(directory.display()))?;
     }
     let quiet = |command: &mut Command| run(command.stdout(std::io::stderr()));
     quiet(Command::new("python3").args(["-m", "venv"]).arg(directory))?;
@@ -62,8 +62,8 @@ fn installed(directory: &Path) -> Result<(), Failure> {
             .args(["--retries", "1", "--timeout", "20"])
             .args(["--requirement", PINNED]),
     )?;
-    let ready = directory.join(READY);
-    fs::write(&ready, "").map_err(at(ready.display()))
+    let ready = directory.join(READY_MARKER);
+    fs::write(&ready, "").map_err(error_at(ready.display()))
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::setup::{self, FEATURES, Ready};
-use crate::step::{Failure, answer, at, run};
+use crate::setup::{self, BuildEnv, FEATURES};
+use crate::step::{Failure, capture_stdout, error_at, run};
 
 /// The release that wrote stored format 1.
 const FORMAT_1: &str = "35a038b9";
@@ -17,12 +17,12 @@ pub fn fixture(arguments: &[String]) -> Result<(), Failure> {
     let [commit] = arguments else {
         return Err(Failure("usage: cargo xtask fixture COMMIT".to_owned()));
     };
-    if answer(Command::new("zstd").arg("--version")).is_err() {
+    if capture_stdout(Command::new("zstd").arg("--version")).is_err() {
         let help = "recording a fixture needs zstd: apt-get install zstd";
         return Err(Failure(help.to_owned()));
     }
-    let ready = setup::ready()?;
-    run_test(&ready, commit, "compat", "record::record_fixture")
+    let build_env = setup::build_env()?;
+    run_test(&build_env, commit, "compat", "record::record_fixture")
 }
 
 /// Upgrades running clusters of both released builds to this one.
@@ -30,19 +30,19 @@ pub fn upgrade(arguments: &[String]) -> Result<(), Failure> {
     if !arguments.is_empty() {
         return Err(Failure("usage: cargo xtask upgrade".to_owned()));
     }
-    let ready = setup::ready()?;
-    run_test(&ready, PREVIOUS, "daemons", "two_builds::")?;
-    run_test(&ready, FORMAT_1, "compat", "live_migration::")
+    let build_env = setup::build_env()?;
+    run_test(&build_env, PREVIOUS, "daemons", "two_builds::")?;
+    run_test(&build_env, FORMAT_1, "compat", "live_migration::")
 }
 
 /// Builds `commit`, then runs the ignored tests that match `filter` with the path to that build.
-fn run_test(ready: &Ready, commit: &str, binary: &str, filter: &str) -> Result<(), Failure> {
-    let (commit, program) = build(ready, commit)?;
-    run(ready
+fn run_test(build_env: &BuildEnv, commit: &str, binary: &str, filter: &str) -> Result<(), Failure> {
+    let (commit, program) = build(build_env, commit)?;
+    run(build_env
         .cargo()
         .args(["build", "--workspace", "--bins", "--examples"])
         .args(FEATURES))?;
-    run(ready
+    run(build_env
         .cargo()
         .env("RELEASED_COMMIT", commit)
         .env("RELEASED_BUILD", program)
@@ -52,21 +52,22 @@ fn run_test(ready: &Ready, commit: &str, binary: &str, filter: &str) -> Result<(
 }
 
 /// Builds a commit once per target directory. Returns its short hash and its binary.
-fn build(ready: &Ready, commit: &str) -> Result<(String, PathBuf), Failure> {
+fn build(build_env: &BuildEnv, commit: &str) -> Result<(String, PathBuf), Failure> {
     let git = || {
         let mut git = Command::new("git");
-        git.current_dir(ready.workspace());
+        git.current_dir(build_env.workspace());
         git
     };
-    let commit = answer(git().args(["rev-parse", "--short=8", &format!("{commit}^{{commit}}")]))?;
+    let commit =
+        capture_stdout(git().args(["rev-parse", "--short=8", &format!("{commit}^{{commit}}")]))?;
     let commit = commit.trim().to_owned();
-    let target = ready.target_directory().join("released");
+    let target = build_env.target_directory().join("released");
     let program = target.join(format!("aegis-updates-{commit}"));
     if program.exists() {
         return Ok((commit, program));
     }
     let (source, archive) = (target.join(&commit), target.join("source.tar"));
-    fs::create_dir_all(&source).map_err(at(source.display()))?;
+    fs::create_dir_all(&source).map_err(error_at(source.display()))?;
     run(git().args(["archive", &commit, "--output"]).arg(&archive))?;
     run(Command::new("tar")
         .arg("-xf")
@@ -78,13 +79,13 @@ fn build(ready: &Ready, commit: &str) -> Result<(String, PathBuf), Failure> {
         FORMAT_1 => "aegis-updates/sabotage",
         _ => "aegis-updates/testing",
     };
-    run(ready
+    run(build_env
         .cargo()
         .current_dir(&source)
         .env("CARGO_TARGET_DIR", &target)
         .args(["build", "--locked", "--workspace", "--bin", "aegis-updates"])
         .args(["--features", feature]))?;
     let built = target.join("debug/aegis-updates");
-    fs::rename(&built, &program).map_err(at(built.display()))?;
+    fs::rename(&built, &program).map_err(error_at(built.display()))?;
     Ok((commit, program))
 }

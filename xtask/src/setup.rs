@@ -10,7 +10,7 @@ use std::process::Command;
 use std::thread;
 
 use crate::source::Metadata;
-use crate::step::{Failure, cargo, say};
+use crate::step::{Failure, cargo, log};
 use crate::{packages, pm2, python, rocksdb};
 
 /// Feature flags shared by the test and demo builds, which also all select the whole workspace.
@@ -20,7 +20,7 @@ use crate::{packages, pm2, python, rocksdb};
 pub const FEATURES: [&str; 2] = ["--features", "aegis-updates/testing"];
 
 /// A prepared build environment. Creates cargo commands that link the cached RocksDB library.
-pub struct Ready {
+pub struct BuildEnv {
     rocksdb: PathBuf,
     python: Option<PathBuf>,
     pm2: Option<PathBuf>,
@@ -30,71 +30,75 @@ pub struct Ready {
 }
 
 /// Installs and builds whatever is missing, and returns the environment.
-pub fn ready() -> Result<Ready, Failure> {
-    ready_after(|_| Ok(()))
+pub fn build_env() -> Result<BuildEnv, Failure> {
+    build_env_with_checks(|_| Ok(()))
 }
 
 /// Like `build_env`, but runs `checks` in parallel with the RocksDB build. `checks` must not link
 /// anything, because the library may not exist yet.
-pub fn ready_after(checks: impl FnOnce(&Ready) -> Result<(), Failure>) -> Result<Ready, Failure> {
+pub fn build_env_with_checks(
+    checks: impl FnOnce(&BuildEnv) -> Result<(), Failure>,
+) -> Result<BuildEnv, Failure> {
     packages::install_missing()?;
-    let metadata = Metadata::asked()?;
-    let library = rocksdb::Library::of(metadata.librocksdb_sys()?)?;
-    say(format!("rocksdb: {}", library.place().display()));
+    let metadata = Metadata::load()?;
+    let library = rocksdb::Library::new(metadata.librocksdb_sys()?)?;
+    log(format!("rocksdb: {}", library.directory().display()));
     thread::scope(|scope| {
-        let making = scope.spawn(|| library.make());
-        let ready = Ready {
-            rocksdb: library.place(),
+        let build_thread = scope.spawn(|| library.ensure_built());
+        let build_env = BuildEnv {
+            rocksdb: library.directory(),
             python: python::program(),
             pm2: pm2::program(),
             workspace: metadata.directory("workspace_root")?,
             target_directory: metadata.directory("target_directory")?,
             lints: false,
         };
-        let checked = checks(&ready);
-        let made = making.join().unwrap_or_else(|panic| resume_unwind(panic));
-        made.and(checked).map(|()| ready)
+        let checked = checks(&build_env);
+        let built = build_thread
+            .join()
+            .unwrap_or_else(|panic| resume_unwind(panic));
+        built.and(checked).map(|()| build_env)
     })
 }
 
-pub fn verb(arguments: &[String]) -> Result<(), Failure> {
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
         return Err(Failure(format!(
             "setup takes no arguments, got {argument:?}"
         )));
     }
-    let ready = ready()?;
-    say("export these variables so that plain cargo commands reuse what xtask builds:");
+    let build_env = build_env()?;
+    log("export these variables so that plain cargo commands reuse what xtask builds:");
     println!(
         "export ROCKSDB_LIB_DIR='{}' ROCKSDB_STATIC=1",
-        ready.rocksdb.display()
+        build_env.rocksdb.display()
     );
-    for (variable, program) in ready.programs() {
+    for (variable, program) in build_env.programs() {
         println!("export {variable}='{}'", program.display());
     }
     Ok(())
 }
 
 /// Returns the environment that `cargo clippy -- -D warnings` sets for the compiler.
-fn linting() -> [(&'static str, OsString); 2] {
-    const SIGN: &str = "__CLIPPY_HACKERY__";
+fn clippy_env() -> [(&'static str, OsString); 2] {
+    const SEPARATOR: &str = "__CLIPPY_HACKERY__";
     let driver = Path::new(cargo().get_program()).with_file_name("clippy-driver");
-    let arguments = format!("-D{SIGN}warnings{SIGN}");
+    let arguments = format!("-D{SEPARATOR}warnings{SEPARATOR}");
     [
         ("RUSTC_WORKSPACE_WRAPPER", driver.into()),
         ("CLIPPY_ARGS", arguments.into()),
     ]
 }
 
-impl Ready {
+impl BuildEnv {
     pub fn cargo(&self) -> Command {
         let mut command = cargo();
         command
             .current_dir(&self.workspace)
             .env("CARGO_TARGET_DIR", &self.target_directory);
-        self.tell(&mut command);
+        self.set_env(&mut command);
         if self.lints {
-            command.envs(linting());
+            command.envs(clippy_env());
         }
         command
     }
@@ -104,7 +108,7 @@ impl Ready {
     ///
     /// A separate `cargo clippy` run processes every dependency a second time, which is slow when
     /// nothing is cached.
-    pub fn linting_builds(self) -> Self {
+    pub fn with_lints(self) -> Self {
         Self {
             lints: true,
             ..self
@@ -112,7 +116,7 @@ impl Ready {
     }
 
     /// Returns the same environment for another source tree and target directory.
-    pub fn elsewhere(self, workspace: PathBuf, target_directory: PathBuf) -> Self {
+    pub fn for_workspace(self, workspace: PathBuf, target_directory: PathBuf) -> Self {
         Self {
             workspace,
             target_directory,
@@ -121,7 +125,7 @@ impl Ready {
     }
 
     /// Sets the variables that locate RocksDB, Python and PM2, for cargo and for the tests.
-    pub fn tell(&self, command: &mut Command) {
+    pub fn set_env(&self, command: &mut Command) {
         command
             .env("ROCKSDB_LIB_DIR", &self.rocksdb)
             .env("ROCKSDB_STATIC", "1");
@@ -130,11 +134,11 @@ impl Ready {
 
     fn programs(&self) -> impl Iterator<Item = (&str, &Path)> {
         let python = self.python.iter();
-        let python = python.map(|program| (python::VARIABLE, program.as_path()));
+        let python = python.map(|program| (python::ENV_VAR, program.as_path()));
         let pm2 = self
             .pm2
             .iter()
-            .map(|program| (pm2::VARIABLE, program.as_path()));
+            .map(|program| (pm2::ENV_VAR, program.as_path()));
         python.chain(pm2)
     }
 

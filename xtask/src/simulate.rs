@@ -12,19 +12,19 @@ const FLAGS: [(&str, &str); 4] = [
     ("--failures", "FAILURES"),
 ];
 
-pub fn verb(arguments: &[String]) -> Result<(), Failure> {
-    let told = variables(arguments)?;
-    let ready = setup::ready()?;
-    run(ready
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
+    let vars = parse_flags(arguments)?;
+    let build_env = setup::build_env()?;
+    run(build_env
         .cargo()
         .args(["test", "--package", "aegis-updates", "--test", "simulation"])
         .args(FEATURES)
         .args(["--", "--exact", "seeds", "--nocapture"])
-        .envs(told))
+        .envs(vars))
 }
 
-fn variables(arguments: &[String]) -> Result<Vec<(&'static str, String)>, Failure> {
-    let mut told = Vec::new();
+fn parse_flags(arguments: &[String]) -> Result<Vec<(&'static str, String)>, Failure> {
+    let mut vars = Vec::new();
     let mut rest = arguments.iter();
     while let Some(flag) = rest.next() {
         let Some((_, variable)) = FLAGS.iter().find(|(known, _)| known == flag) else {
@@ -32,9 +32,9 @@ fn variables(arguments: &[String]) -> Result<Vec<(&'static str, String)>, Failur
         };
         let number = rest.next().filter(|value| value.parse::<u64>().is_ok());
         let number = number.ok_or_else(|| Failure(format!("{flag} requires a number")))?;
-        told.push((*variable, number.clone()));
+        vars.push((*variable, number.clone()));
     }
-    Ok(told)
+    Ok(vars)
 }
 
 #[cfg(test)]
@@ -43,18 +43,18 @@ mod tests {
 
     #[test]
     fn flags_become_variables() {
-        let told = |text: &str| {
-            variables(
+        let vars = |text: &str| {
+            parse_flags(
                 &text
                     .split_whitespace()
                     .map(str::to_owned)
                     .collect::<Vec<_>>(),
             )
         };
-        let wanted = vec![("SEEDS", "1".to_owned()), ("FROM", "7".to_owned())];
-        assert_eq!(told("--seeds 1 --from 7").ok(), Some(wanted));
+        let expected = vec![("SEEDS", "1".to_owned()), ("FROM", "7".to_owned())];
+        assert_eq!(vars("--seeds 1 --from 7").ok(), Some(expected));
         assert!(
-            told("--seeds").is_err() && told("--seeds x").is_err() && told("--seed 1").is_err()
+            vars("--seeds").is_err() && vars("--seeds x").is_err() && vars("--seed 1").is_err()
         );
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use crate::step::{Failure, answer, at, cargo};
+use crate::step::{Failure, capture_stdout, cargo, error_at};
 
 /// A crate's unpacked source.
 #[derive(Debug, PartialEq)]
@@ -19,15 +19,15 @@ pub struct Metadata(Value);
 
 /// Features of `librocksdb-sys` that do not affect RocksDB's sources or defines. They only control
 /// how the bindings are generated, and how the unused zlib and bzip2 would be linked.
-const HARMLESS: [&str; 4] = ["bindgen-runtime", "bindgen-static", "default", "static"];
+const SUPPORTED_FEATURES: [&str; 4] = ["bindgen-runtime", "bindgen-static", "default", "static"];
 
 impl Metadata {
     /// Runs `cargo metadata`, which also downloads missing dependencies.
-    pub fn asked() -> Result<Self, Failure> {
-        let text = answer(cargo().args(["metadata", "--locked", "--format-version", "1"]))?;
+    pub fn load() -> Result<Self, Failure> {
+        let text = capture_stdout(cargo().args(["metadata", "--locked", "--format-version", "1"]))?;
         serde_json::from_str(&text)
             .map(Self)
-            .map_err(at("cargo metadata"))
+            .map_err(error_at("cargo metadata"))
     }
 
     /// Returns the path in `field`, which is `workspace_root` or `target_directory`.
@@ -52,7 +52,7 @@ impl Metadata {
             .filter_map(Value::as_str);
         if let Some(feature) = features
             .into_iter()
-            .find(|feature| !HARMLESS.contains(feature))
+            .find(|feature| !SUPPORTED_FEATURES.contains(feature))
         {
             return Err(Failure(format!(
                 "{name} has feature {feature}, which xtask/src/rocksdb/mod.rs does not build: \
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn the_directory_is_that_of_the_manifest() {
+    fn crate_directory_comes_from_manifest_path() {
         let expected = Crate {
             version: "0.19.0+11.8.1".into(),
             directory: "/r/lib".into(),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_feature_that_our_build_lacks_is_refused_by_name() {
+    fn unsupported_feature_is_named_in_the_error() {
         let failure = metadata(&["bindgen-runtime", "lz4"])
             .librocksdb_sys()
             .unwrap_err();

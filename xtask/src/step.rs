@@ -17,49 +17,54 @@ impl fmt::Display for Failure {
 }
 
 impl From<String> for Failure {
-    fn from(sentence: String) -> Self {
-        Self(sentence)
+    fn from(message: String) -> Self {
+        Self(message)
     }
 }
 
 /// Returns a `map_err` adapter that prefixes an error with its location. I/O errors do not include
 /// the path.
-pub fn at<E: fmt::Display>(place: impl fmt::Display) -> impl FnOnce(E) -> Failure {
-    move |error| Failure(format!("{place}: {error}"))
+pub fn error_at<E: fmt::Display>(location: impl fmt::Display) -> impl FnOnce(E) -> Failure {
+    move |error| Failure(format!("{location}: {error}"))
 }
 
 /// Prints a progress line to stderr, which leaves stdout free for data.
-pub fn say(line: impl fmt::Display) {
+pub fn log(line: impl fmt::Display) {
     eprintln!("xtask: {line}");
 }
 
 /// Logs a command and runs it to completion with inherited output. The log line is abbreviated, but
 /// an error includes the full command so that it can be rerun.
 pub fn run(command: &mut Command) -> Result<(), Failure> {
-    say(words(command)
+    log(words(command)
         .skip(1)
         .fold(program_name(command), |line, word| line + " " + &word));
-    let status = command.status().map_err(at(shown(command)))?;
+    let status = command
+        .status()
+        .map_err(error_at(format_command(command)))?;
     if status.success() {
         return Ok(());
     }
-    Err(Failure(format!("failed with {status}: {}", shown(command))))
+    Err(Failure(format!(
+        "failed with {status}: {}",
+        format_command(command)
+    )))
 }
 
 /// Runs a command without logging it, and returns its stdout.
-pub fn answer(command: &mut Command) -> Result<String, Failure> {
+pub fn capture_stdout(command: &mut Command) -> Result<String, Failure> {
     let output = command
         .stderr(Stdio::inherit())
         .output()
-        .map_err(at(shown(command)))?;
+        .map_err(error_at(format_command(command)))?;
     if !output.status.success() {
         return Err(Failure(format!(
             "failed with {}: {}",
             output.status,
-            shown(command)
+            format_command(command)
         )));
     }
-    String::from_utf8(output.stdout).map_err(at(shown(command)))
+    String::from_utf8(output.stdout).map_err(error_at(format_command(command)))
 }
 
 /// Returns true if a command starts and exits successfully. Its output is discarded.
@@ -101,12 +106,12 @@ fn set_by_cargo_run(name: &OsStr) -> bool {
 }
 
 /// Formats a command for pasting into a shell, including the variables set on it.
-pub fn shown(command: &Command) -> String {
+pub fn format_command(command: &Command) -> String {
     let set = command.get_envs().filter_map(|(name, value)| {
         Some(format!(
             "{}={}",
             name.to_string_lossy(),
-            quoted(&value?.to_string_lossy())
+            shell_quote(&value?.to_string_lossy())
         ))
     });
     set.chain(words(command)).collect::<Vec<_>>().join(" ")
@@ -115,7 +120,7 @@ pub fn shown(command: &Command) -> String {
 fn words(command: &Command) -> impl Iterator<Item = String> {
     std::iter::once(command.get_program())
         .chain(command.get_args())
-        .map(|word| quoted(&word.to_string_lossy()))
+        .map(|word| shell_quote(&word.to_string_lossy()))
 }
 
 fn program_name(command: &Command) -> String {
@@ -126,7 +131,7 @@ fn program_name(command: &Command) -> String {
         .into_owned()
 }
 
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:+,@".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
         return word.to_owned();
@@ -139,10 +144,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shown_command_can_be_typed_again() {
+    fn format_command_quotes_for_the_shell() {
         let mut command = Command::new("cargo");
         command.args(["test", "it's one word"]).env("A", "b c");
-        assert_eq!(shown(&command), r"A='b c' cargo test 'it'\''s one word'");
+        assert_eq!(
+            format_command(&command),
+            r"A='b c' cargo test 'it'\''s one word'"
+        );
     }
 
     #[test]
@@ -153,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_variables_of_the_running_package_are_taken_away() {
+    fn only_cargo_run_variables_are_removed() {
         assert!(set_by_cargo_run(OsStr::new("CARGO_PKG_NAME")));
         assert!(set_by_cargo_run(OsStr::new("CARGO_MANIFEST_DIR")));
         assert!(!set_by_cargo_run(OsStr::new("CARGO_TARGET_DIR")));

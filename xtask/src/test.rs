@@ -6,76 +6,80 @@
 
 use std::process::Command;
 
-use crate::executables::{Seeds, replayed};
-use crate::setup::{FEATURES, Ready};
-use crate::step::{Failure, cargo, run, say, succeeds};
+use crate::executables::{SeedCount, build_replay};
+use crate::setup::{BuildEnv, FEATURES};
+use crate::step::{Failure, cargo, log, run, succeeds};
 use crate::{aegis, counts, setup};
 
-pub fn verb(arguments: &[String]) -> Result<(), Failure> {
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
         return Err(Failure(format!(
             "test takes no arguments, got {argument:?}"
         )));
     }
     let is_ci = std::env::var_os("NEXTEST_PROFILE").is_some_and(|profile| profile == "ci");
-    let ready = if is_ci {
-        setup::ready_after(formatted)?.linting_builds()
+    let build_env = if is_ci {
+        setup::build_env_with_checks(check_format)?.with_lints()
     } else {
-        setup::ready_after(lints)?
+        setup::build_env_with_checks(check_lints)?
     };
-    let servers = aegis::servers(&ready)?;
-    if !has_nextest() {
-        say("nextest is unavailable, so there are no timeouts, test groups or counts per suite");
-        return run(ready
+    let servers = aegis::ensure_servers(&build_env)?;
+    if !ensure_nextest() {
+        log("nextest is unavailable, so there are no timeouts, test groups or counts per suite");
+        return run(build_env
             .cargo()
-            .env(aegis::VARIABLE, servers)
+            .env(aegis::ENV_VAR, servers)
             .args(["test", "--workspace", "--all-targets"])
             .args(FEATURES));
     }
-    let replay = if is_ci { Ok(()) } else { replay(&ready) };
-    let report = counts::Report::expected(ready.workspace());
-    report.forget();
-    let outcome = run(ready
+    let replay_suite = if is_ci {
+        Ok(())
+    } else {
+        replay_suite(&build_env)
+    };
+    let report = counts::Report::locate(build_env.workspace());
+    report.remove();
+    let outcome = run(build_env
         .cargo()
-        .env(aegis::VARIABLE, servers)
+        .env(aegis::ENV_VAR, servers)
         .args(["nextest", "run", "--workspace", "--no-fail-fast"])
         .args(FEATURES));
     // Print the counts even if tests failed. The test failure is still the error that is returned.
-    let counted = report.print(&mut listing(&ready));
-    outcome.and(counted).and(replay)
+    let counted = report.print(&mut list_command(&build_env));
+    outcome.and(counted).and(replay_suite)
 }
 
 /// Runs the replay suite with a few seeds, including its determinism check. Nextest does not build
 /// this suite.
-fn replay(ready: &Ready) -> Result<(), Failure> {
-    say("building the replay suite in its own target directory");
-    let path = replayed(ready, Seeds::Few)?;
+fn replay_suite(build_env: &BuildEnv) -> Result<(), Failure> {
+    log("building the replay suite in its own target directory");
+    let path = build_replay(build_env, SeedCount::Few)?;
     run(Command::new(path)
         .arg("--nocapture")
         .env("SEEDS", "12")
-        .current_dir(ready.workspace()))
+        .current_dir(build_env.workspace()))
 }
 
-fn formatted(ready: &Ready) -> Result<(), Failure> {
-    run(ready.cargo().args(["fmt", "--all", "--check"]))
+fn check_format(build_env: &BuildEnv) -> Result<(), Failure> {
+    run(build_env.cargo().args(["fmt", "--all", "--check"]))
 }
 
-fn lints(ready: &Ready) -> Result<(), Failure> {
-    formatted(ready)?;
-    run(ready
+fn check_lints(build_env: &BuildEnv) -> Result<(), Failure> {
+    check_format(build_env)?;
+    run(build_env
         .cargo()
         .args(["clippy", "--workspace", "--all-targets"])
         .args(FEATURES)
         .args(["--", "-D", "warnings"]))?;
     // Lint again without the `testing` feature. Only this configuration reveals dead code.
-    run(ready
+    run(build_env
         .cargo()
         .args(["clippy", "--package", "aegis-updates", "--lib", "--bins"])
         .args(["--", "-D", "warnings"]))
 }
 
-fn listing(ready: &Ready) -> Command {
-    let mut command = ready.cargo();
+fn list_command(build_env: &BuildEnv) -> Command {
+    let mut command = build_env.cargo();
     command
         .args(["nextest", "list", "--workspace", "--message-format", "json"])
         .args(FEATURES);
@@ -83,14 +87,14 @@ fn listing(ready: &Ready) -> Command {
 }
 
 /// Returns true if nextest is available, installing it if necessary.
-fn has_nextest() -> bool {
+fn ensure_nextest() -> bool {
     if succeeds(cargo().args(["nextest", "--version"])) {
         return true;
     }
     match run(cargo().args(["install", "--locked", "cargo-nextest"])) {
         Ok(()) => true,
         Err(failure) => {
-            say(format!("{failure}; falling back to cargo test"));
+            log(format!("{failure}; falling back to cargo test"));
             false
         }
     }

@@ -12,10 +12,10 @@ use super::plans::CreatePlan;
 impl CreatePlan {
     /// Builds a request that repeats the update in `plan`. The new plan leaves alone any node that
     /// already runs the release.
-    pub fn again(plan: Plan) -> Self {
+    pub fn continuing(plan: Plan) -> Self {
         let data = plan.data_policy.clone().unwrap_or_default();
         Self {
-            nodes: asked_nodes(&plan),
+            nodes: requested_nodes(&plan),
             version: plan.version,
             // The API redacts query strings, so such a URL is unusable. Omit it, and the cluster
             // looks up the full URL by version.
@@ -26,39 +26,39 @@ impl CreatePlan {
             skip_rehearsal: data.skip_rehearsal,
             rehearse_only: data.rehearse_only,
             irreversible: plan.point_of_no_return.is_some(),
-            strategy: Some(given(&plan.strategy)),
+            strategy: Some(strategy_json(&plan.strategy)),
             ..Self::of(Kind::Update)
         }
     }
 
     /// Fills in the node selection and strategy from `plan`, which this request supersedes. Values
     /// that are set in the request take precedence.
-    pub fn in_place_of(mut self, plan: &Plan) -> Self {
+    pub fn superseding(mut self, plan: &Plan) -> Self {
         if plan.kind != Kind::Update {
             return self;
         }
         if self.nodes.is_none() && self.scope.is_none() && self.labels.is_empty() {
-            self.nodes = asked_nodes(plan);
+            self.nodes = requested_nodes(plan);
         }
         let mut before = plan.strategy.clone();
         // Do not repeat backups that the old plan has taken: a node that it broke could not take
         // one.
         before.snapshot &= plan.snapshot.is_none();
-        let typed = self.strategy.unwrap_or_else(|| serde_json::json!({}));
-        self.strategy = Some(inherited(&before, typed));
+        let overrides = self.strategy.unwrap_or_else(|| serde_json::json!({}));
+        self.strategy = Some(inherit_strategy(&before, overrides));
         self
     }
 }
 
-fn asked_nodes(plan: &Plan) -> Option<Vec<String>> {
+fn requested_nodes(plan: &Plan) -> Option<Vec<String>> {
     let names = plan.asked_nodes.as_ref()?;
     Some(names.iter().map(ToString::to_string).collect())
 }
 
 /// Converts strategy flags to the request's `strategy` object, omitting those that are not set.
-pub fn given(flags: &impl Serialize) -> Value {
+pub fn strategy_json(flags: &impl Serialize) -> Value {
     // Flags are plain data with string keys, so serialization cannot fail.
-    without_absent(serde_json::to_value(flags).unwrap_or_default())
+    remove_unset(serde_json::to_value(flags).unwrap_or_default())
 }
 
 /// Applies the operator's overrides to the strategy of an earlier plan.
@@ -66,8 +66,8 @@ pub fn given(flags: &impl Serialize) -> Value {
 /// `allow_downgrade` and `allow_drift` are not inherited, because they were granted for one
 /// release. From a hard fork only the deadlines are inherited, because its other settings do not
 /// suit an ordinary update.
-pub fn inherited(before: &Strategy, typed: Value) -> Value {
-    let kept = if before.hard_fork {
+pub fn inherit_strategy(before: &Strategy, overrides: Value) -> Value {
+    let base = if before.hard_fork {
         Strategy {
             deadlines: before.deadlines.clone(),
             ..Strategy::default()
@@ -79,35 +79,35 @@ pub fn inherited(before: &Strategy, typed: Value) -> Value {
             ..before.clone()
         }
     };
-    let mut whole = given(&kept);
-    lay_over(&mut whole, typed);
-    whole
+    let mut merged = strategy_json(&base);
+    merge_json(&mut merged, overrides);
+    merged
 }
 
 /// Merges the overrides into the first argument, recursing into objects.
-fn lay_over(whole: &mut Value, typed: Value) {
-    match (whole, typed) {
-        (Value::Object(whole), Value::Object(typed)) => {
-            for (name, value) in typed {
-                lay_over(whole.entry(name).or_insert(Value::Null), value);
+fn merge_json(merged: &mut Value, overrides: Value) {
+    match (merged, overrides) {
+        (Value::Object(merged), Value::Object(overrides)) => {
+            for (name, value) in overrides {
+                merge_json(merged.entry(name).or_insert(Value::Null), value);
             }
         }
-        (whole, typed) => *whole = typed,
+        (merged, overrides) => *merged = overrides,
     }
 }
 
 /// Recursively removes fields that are null, false or an empty array, which is how unset flags
 /// serialize.
-fn without_absent(value: Value) -> Value {
+fn remove_unset(value: Value) -> Value {
     let Value::Object(fields) = value else {
         return value;
     };
     let fields = fields
         .into_iter()
-        .map(|(name, value)| (name, without_absent(value)));
-    let left_out = |value: &Value| match value {
+        .map(|(name, value)| (name, remove_unset(value)));
+    let is_unset = |value: &Value| match value {
         Value::Array(items) => items.is_empty(),
         value => matches!(value, Value::Null | Value::Bool(false)),
     };
-    Value::Object(fields.filter(|(_, value)| !left_out(value)).collect())
+    Value::Object(fields.filter(|(_, value)| !is_unset(value)).collect())
 }

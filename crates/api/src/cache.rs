@@ -18,7 +18,7 @@ pub fn path(key: &str) -> String {
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Keep {
+pub struct PutCacheValue {
     pub value: Base64,
     /// The cache epoch in which the value is valid.
     #[serde(deserialize_with = "epoch")]
@@ -38,7 +38,7 @@ pub struct Invalidate {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Cached {
+pub struct CachedValue {
     pub key: String,
     /// The cached value. Null if this member has no valid value for the key.
     pub value: Option<Base64>,

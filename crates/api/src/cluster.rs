@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 
 use super::nodes::Hosts;
 use super::texts::Lifetime;
-use crate::member::{Consensus, Identity, Reading};
+use crate::member::{Identity, RaftStatus, StateRead};
 
 /// The cluster's leader, voters and quorum status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -32,7 +32,7 @@ pub struct Cluster {
     /// The progress of a CA rotation and the members it is waiting for. Null if none is in
     /// progress.
     pub replacing_ca: Option<String>,
-    pub asked: Asked,
+    pub asked: RespondingMember,
     pub live_plans: Vec<PlanId>,
     /// The first entry of `live_plans`.
     #[schema(deprecated)]
@@ -46,7 +46,7 @@ pub struct Cluster {
 
 /// The member that served the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Asked {
+pub struct RespondingMember {
     pub node: NodeName,
     pub member: MemberId,
     pub role: String,
@@ -93,14 +93,14 @@ pub enum MemberRole {
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Transfer {
+pub struct TransferLeaderRequest {
     #[schema(value_type = NodeName)]
     pub to: String,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Replace {
+pub struct ReplaceMemberRequest {
     #[schema(value_type = NodeName)]
     pub old: String,
     /// The replacement, which must already have joined the cluster.
@@ -111,7 +111,7 @@ pub struct Replace {
 /// Changes to the cluster settings. Omitted fields are left unchanged.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Set {
+pub struct SettingsRequest {
     /// The complete list of origins from which releases may be fetched.
     pub url_allow: Option<Vec<String>>,
     /// A URL template containing `{version}`, used for rolls that specify only a version. An empty
@@ -129,13 +129,13 @@ pub struct Set {
 #[serde(deny_unknown_fields)]
 pub struct ReplaceCa {
     /// The CA to use. If omitted, the cluster generates one.
-    pub ca: Option<OwnCa>,
+    pub ca: Option<ProvidedCa>,
 }
 
 /// An existing CA. Its private key is never printed.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct OwnCa {
+pub struct ProvidedCa {
     /// The CA certificate in PEM format. `key` is also PEM.
     pub certificate: String,
     pub key: String,
@@ -143,7 +143,7 @@ pub struct OwnCa {
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Moved {
+pub struct MemberAddressRequest {
     /// The new `host:port` of the member's peer listener.
     pub peer: String,
 }
@@ -162,7 +162,7 @@ pub struct Finalized {
 }
 
 impl Cluster {
-    pub fn of(reading: &Reading, consensus: Consensus, identity: Identity) -> Self {
+    pub fn of(reading: &StateRead, consensus: RaftStatus, identity: Identity) -> Self {
         let state = &reading.state;
         let live_plans = state.live_plan_ids();
         let formed = state.head.cluster.as_ref();
@@ -181,7 +181,7 @@ impl Cluster {
             learners: consensus.learners,
             changing: consensus.changing || state.head.membership.is_changing(),
             replacing_ca: None,
-            asked: Asked {
+            asked: RespondingMember {
                 node: identity.node,
                 member: identity.member,
                 role: consensus.role,
@@ -212,14 +212,14 @@ impl StateDigest {
 
 impl Member {
     pub fn of(node: &Node, hosts: &Hosts, leader: Option<MemberId>, state: &State) -> Self {
-        let votes = state.head.membership.voters.contains(&node.member);
+        let is_voter = state.head.membership.voters.contains(&node.member);
         Self {
             node: node.name.clone(),
             member: node.member,
             peer: node.peer.clone(),
             api: node.api.clone(),
             zone: node.zone.clone(),
-            role: if votes {
+            role: if is_voter {
                 MemberRole::Voter
             } else {
                 MemberRole::Learner
@@ -233,14 +233,14 @@ impl Member {
 /// A request to block rolls for the duration `ttl`.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Hold {
+pub struct HoldRequest {
     #[schema(value_type = Lifetime)]
     pub ttl: String,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct LetGo {
+pub struct ReleaseHoldRequest {
     /// Also release other operators' holds.
     #[serde(default)]
     pub all: bool,
@@ -248,12 +248,12 @@ pub struct LetGo {
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Holds {
-    pub holds: Vec<Held>,
+    pub holds: Vec<ActiveHold>,
     pub stale_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct Held {
+pub struct ActiveHold {
     /// The hold's ID, which is its owner's name in the journal. Each operator has at most one hold.
     pub id: String,
     pub by: String,

@@ -22,11 +22,11 @@ use super::when::{rfc3339, wall_ms};
 /// A record's position in the journal: its Raft log index and its ordinal within that entry.
 /// Positions are the same on every member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place(pub u64, pub u32);
+pub struct JournalCursor(pub u64, pub u32);
 
-serde_as_text!(Place);
+serde_as_text!(JournalCursor);
 described_as_text!(
-    Place,
+    JournalCursor,
     "^[0-9]{1,15}\\.[0-9]{1,5}$",
     "1234.0",
     "A position in the journal: the Raft log index and the record's ordinal within that entry."
@@ -38,10 +38,10 @@ pub struct Journal {
     pub records: Vec<Record>,
     /// The cursor for the next page, or null on the last page. Each request scans a limited number
     /// of records, so a short or empty page is not necessarily the last.
-    pub next_cursor: Option<Place>,
+    pub next_cursor: Option<JournalCursor>,
     /// The last position that was scanned. When reading oldest first, use it as the cursor to poll
     /// for new records.
-    pub seen: Option<Place>,
+    pub seen: Option<JournalCursor>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -55,7 +55,7 @@ pub struct Record {
     pub reason: Option<String>,
     /// The recorded event: its name in `fact`, and its fields.
     #[schema(value_type = Object)]
-    pub fact: Told,
+    pub fact: RawFact,
     pub family: Option<Family>,
     /// A human-readable description of the event. Null for minor events.
     #[serde(default)]
@@ -65,7 +65,7 @@ pub struct Record {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Verified {
+pub struct JournalVerification {
     /// The node whose copy of the journal was verified.
     pub node: NodeName,
     pub intact: bool,
@@ -81,7 +81,7 @@ pub struct Verified {
 
 /// A journal fact as untyped JSON, so that a client can read facts that a newer member recorded.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Told {
+pub struct RawFact {
     #[serde(rename = "fact")]
     pub name: String,
     #[serde(flatten)]
@@ -92,20 +92,20 @@ pub struct Told {
 /// the record. A plan's stream finishes with an `end` event, whose data is the plan's status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Event {
-    pub id: Option<Place>,
+    pub id: Option<JournalCursor>,
     pub event: Option<String>,
     pub data: Option<String>,
 }
 
 impl Event {
     /// Parses one event in the `text/event-stream` format.
-    pub fn read(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         let field = |name: &str| {
             let mut lines = text.lines();
             lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
         };
         Self {
-            id: field("id").and_then(|place| place.parse().ok()),
+            id: field("id").and_then(|cursor| cursor.parse().ok()),
             event: field("event").map(str::to_owned),
             data: field("data").map(str::to_owned),
         }
@@ -132,7 +132,7 @@ impl Event {
 
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let id = self.id.map(|place| place.to_string());
+        let id = self.id.map(|cursor| cursor.to_string());
         let fields = [("id", &id), ("event", &self.event), ("data", &self.data)];
         for (name, value) in fields {
             if let Some(value) = value {
@@ -143,24 +143,24 @@ impl fmt::Display for Event {
     }
 }
 
-impl Told {
+impl RawFact {
     /// Converts to a typed `Fact`. Returns `None` if this build does not know the fact.
-    pub fn known(&self) -> Option<Fact> {
+    pub fn to_fact(&self) -> Option<Fact> {
         serde_json::from_value(serde_json::to_value(self).ok()?).ok()
     }
 }
 
-impl From<&Fact> for Told {
+impl From<&Fact> for RawFact {
     fn from(fact: &Fact) -> Self {
         // A `Fact` always serializes to an object with a `fact` tag, so neither step can fail.
-        let whole = serde_json::to_value(fact).unwrap_or_default();
-        serde_json::from_value(whole).unwrap_or_default()
+        let json = serde_json::to_value(fact).unwrap_or_default();
+        serde_json::from_value(json).unwrap_or_default()
     }
 }
 
 impl Record {
-    pub const fn place(&self) -> Place {
-        Place(self.index, self.ordinal)
+    pub const fn cursor(&self) -> JournalCursor {
+        JournalCursor(self.index, self.ordinal)
     }
 
     /// Encodes the record as one line of a journal export.
@@ -185,7 +185,7 @@ impl Record {
             chain: self.chain,
             stored_fact: None,
         };
-        recorded.link(previous)
+        recorded.chain_hash(previous)
     }
 }
 
@@ -193,7 +193,7 @@ impl From<&record::Record> for Event {
     fn from(record: &record::Record) -> Self {
         let record = Record::from(record);
         Self {
-            id: Some(record.place()),
+            id: Some(record.cursor()),
             event: None,
             data: serde_json::to_string(&record).ok(),
         }
@@ -219,18 +219,18 @@ impl From<&record::Record> for Record {
     }
 }
 
-impl FromStr for Place {
+impl FromStr for JournalCursor {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parts = text.split_once('.');
-        let read = parts
+        let parsed = parts
             .and_then(|(index, ordinal)| Some(Self(index.parse().ok()?, ordinal.parse().ok()?)));
-        read.ok_or_else(|| "expected a journal position such as 1234.0".to_owned())
+        parsed.ok_or_else(|| "expected a journal position such as 1234.0".to_owned())
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for JournalCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.0, self.1)
     }

@@ -52,10 +52,10 @@ pub struct Success<T> {
 }
 
 impl<T> Success<T> {
-    pub const fn new(told: T) -> Self {
+    pub const fn new(body: T) -> Self {
         Self {
             success: true,
-            told,
+            told: body,
         }
     }
 }
@@ -63,16 +63,16 @@ impl<T> Success<T> {
 /// An empty request body.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Nothing {}
+pub struct EmptyBody {}
 
 /// The result of a write that returns no other data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Done {
+pub struct WriteOutcome {
     /// False if the request changed nothing.
     pub changed: bool,
 }
 
-impl From<Reply> for Done {
+impl From<Reply> for WriteOutcome {
     fn from(reply: Reply) -> Self {
         let changed = reply != Reply::Unchanged;
         Self { changed }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::version;
-use aegis_updates_core::fleet::view::{Heard, Host, Sample};
+use aegis_updates_core::fleet::view::{Host, Liveness, Sample};
 use aegis_updates_core::plans::gates::BlockedGate;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
@@ -37,7 +37,7 @@ pub enum Consistency {
 
 /// The result of a read: an immutable copy of the state, which the caller can hold indefinitely.
 #[derive(Debug, Clone)]
-pub struct Reading {
+pub struct StateRead {
     pub state: Arc<State>,
     /// Time since this member last knew that the cluster could commit. `None` for a linearizable
     /// read.
@@ -113,16 +113,16 @@ pub struct HostView {
 impl From<Host> for HostView {
     fn from(host: Host) -> Self {
         let age_ms = host.age().map(|age| age.0);
-        let sample = match host.heard {
-            Heard::Lately { sample, .. } => Some(sample),
-            Heard::Silent { .. } | Heard::Unknown => None,
+        let sample = match host.liveness {
+            Liveness::Recent { sample, .. } => Some(sample),
+            Liveness::Unreachable { .. } | Liveness::Unknown => None,
         };
         Self {
             reachable: sample.is_some(),
             age_ms,
             sample: sample.map(Arc::unwrap_or_clone),
             unhealthy_for_ms: host.unhealthy_for.map(|age| age.0),
-            silent_for_ms: Some(host.silent_for.0),
+            silent_for_ms: Some(host.unreachable_for.0),
             probed: host.probed,
             supports: None,
         }
@@ -131,7 +131,7 @@ impl From<Host> for HostView {
 
 /// One member's view of the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Consensus {
+pub struct RaftStatus {
     pub leader: Option<MemberId>,
     pub term: u64,
     /// `leader`, `follower`, `candidate`, `learner` or `stopped`.

@@ -26,7 +26,7 @@ pub struct Nodes {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ShownNode {
+pub struct NodeResponse {
     pub node: Node,
     pub stale_ms: Option<u64>,
 }
@@ -129,8 +129,8 @@ impl Node {
     pub fn of(node: &node::Node, hosts: &Hosts, state: &State) -> Self {
         let host = hosts.get(&node.name);
         let sample = host.and_then(|host| host.sample.as_ref());
-        let intent = node.intent.as_ref().filter(|_| node.answered.is_none());
-        let (version, digest) = runs(node, host);
+        let intent = node.intent.as_ref().filter(|_| node.result.is_none());
+        let (version, digest) = running_binary(node, host);
         Self {
             node: node.name.clone(),
             member: node.member,
@@ -154,7 +154,7 @@ impl Node {
             in_hand_of: node.slot.as_ref().map(|slot| slot.plan),
             doing: intent.map(|intent| intent.goal.name().to_owned()),
             drifted: node.drifted.clone(),
-            watched: node.watched,
+            watched: node.observe_only,
             remarks: sample
                 .map(|sample| sample.remarks.clone())
                 .unwrap_or_default(),
@@ -165,7 +165,7 @@ impl Node {
 impl NodeVersion {
     pub fn of(node: &node::Node, hosts: &Hosts) -> Self {
         let host = hosts.get(&node.name);
-        let (version, binary_hash) = runs(node, host);
+        let (version, binary_hash) = running_binary(node, host);
         Self {
             node_id: node.name.clone(),
             name: node.name.clone(),
@@ -183,7 +183,7 @@ impl NodeVersion {
 
 /// Returns the version and digest that the node runs. Prefers the latest health sample, which is
 /// fresher than the host's last report in the Raft log.
-fn runs(node: &node::Node, host: Option<&HostView>) -> (Option<String>, Option<Digest>) {
+fn running_binary(node: &node::Node, host: Option<&HostView>) -> (Option<String>, Option<Digest>) {
     match host.and_then(|host| host.sample.as_ref()) {
         Some(sample) => (sample.version.clone(), sample.digest),
         None => (node.database.version.clone(), node.database.digest),

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::address::without_secrets;
+use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
@@ -180,22 +180,23 @@ impl Plan {
         };
         let versions = versions(&nodes);
         let left = |until: u64| until.saturating_sub(state.run_ms());
-        let waits = plan.executed_wall_ms.is_none();
-        let counts: Vec<_> = approvals::given(state, plan).collect();
+        let is_waiting = plan.executed_wall_ms.is_none();
+        let valid_approvals: Vec<_> = approvals::valid(state, plan).collect();
         let approvals = plan.approvals.iter();
-        let approvals = approvals.filter(|approval| !waits || counts.contains(approval));
-        let (approvals_needed, approvals_missing) = lacking(plan, state);
+        let approvals =
+            approvals.filter(|approval| !is_waiting || valid_approvals.contains(approval));
+        let (approvals_needed, approvals_missing) = required_approvals(plan, state);
         Self {
             id: plan.id,
             version: release.map(|release| release.version.to_string()),
-            binary_url: release.map(|release| without_secrets(&release.url)),
+            binary_url: release.map(|release| redact_url(&release.url)),
             sha256: release.map(|release| release.sha256),
             created_at: rfc3339(plan.created_wall_ms),
             status: PlanStatus::from(&plan.status),
             node_statuses: node_statuses(plan, state, &nodes),
             kind: plan.kind,
             nodes,
-            asked_nodes: plan.asked_nodes.clone(),
+            asked_nodes: plan.requested_nodes.clone(),
             strategy: plan.strategy.clone(),
             revision: plan.revision,
             creator: plan.creator.clone(),
@@ -204,7 +205,7 @@ impl Plan {
             approvals_missing,
             executed_at: plan.executed_wall_ms.and_then(rfc3339),
             ended_at: plan.ended_wall_ms.and_then(rfc3339),
-            takes_back: plan.takes_back,
+            takes_back: plan.rolls_back,
             paused_from,
             quorum_lost,
             cancelling: plan.cancelling,
@@ -218,7 +219,7 @@ impl Plan {
             returns_in_ms: plan
                 .until
                 .map(|until| until.run_ms.saturating_sub(state.run_ms())),
-            turned_for: plan.turn.as_ref().map(|turn| turn.class),
+            turned_for: plan.rollback.as_ref().map(|turn| turn.class),
             detail: plan.detail.clone(),
             cost: plan.cost,
             took_ms: plan
@@ -235,11 +236,11 @@ impl Plan {
 impl Plan {
     /// Counts the nodes that are past staging: they have the release ready or already run it.
     pub fn ready_count(&self) -> usize {
-        let waits =
+        let is_waiting =
             |status: &NodeStatus| matches!(status, NodeStatus::Pending | NodeStatus::Staging);
         self.node_statuses
             .values()
-            .filter(|status| !waits(status))
+            .filter(|status| !is_waiting(status))
             .count()
     }
 
@@ -247,8 +248,8 @@ impl Plan {
     /// stays active during the maintenance, so callers wait for this instead of for its end.
     pub fn is_drained(&self) -> bool {
         let mut nodes = self.nodes.iter();
-        let lasts = self.returns_in_ms.is_some_and(|left| left > 0);
-        lasts && nodes.all(|node| node.status == NodeStatus::Drained)
+        let has_time_left = self.returns_in_ms.is_some_and(|left| left > 0);
+        has_time_left && nodes.all(|node| node.status == NodeStatus::Drained)
     }
 }
 
@@ -297,7 +298,7 @@ fn node_statuses(
             .collect();
     }
     let all = || state.nodes.keys().cloned().collect();
-    let names = plan.asked_nodes.clone().unwrap_or_else(all);
+    let names = plan.requested_nodes.clone().unwrap_or_else(all);
     names
         .into_iter()
         .map(|name| (name, NodeStatus::Pending))
@@ -306,10 +307,10 @@ fn node_statuses(
 
 /// Returns the number of approvals that a pending plan needs, and the required approvers who have
 /// not approved it yet.
-fn lacking(plan: &plan::Plan, state: &State) -> (usize, Vec<String>) {
+fn required_approvals(plan: &plan::Plan, state: &State) -> (usize, Vec<String>) {
     if plan.status == plan::Status::Pending {
         (
-            approvals::needed_for(state, plan),
+            approvals::required_for(state, plan),
             approvals::missing(state, plan),
         )
     } else {
@@ -323,7 +324,9 @@ fn versions(nodes: &[PlanNode]) -> BTreeMap<String, Vec<NodeName>> {
     for node in nodes {
         let version = node.version.clone();
         let version = version.unwrap_or_else(|| "unknown".to_owned());
-        let known = versions.keys().find(|known| version::same(known, &version));
+        let known = versions
+            .keys()
+            .find(|known| version::is_same(known, &version));
         let version = known.cloned().unwrap_or(version);
         versions.entry(version).or_default().push(node.node.clone());
     }
@@ -333,7 +336,7 @@ fn versions(nodes: &[PlanNode]) -> BTreeMap<String, Vec<NodeName>> {
 /// Suggests the commands that an operator can run next, given the plan's status.
 fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
     let id = plan.id;
-    let verbs: &[&str] = match &plan.status {
+    let commands: &[&str] = match &plan.status {
         plan::Status::Pending if approvals::check(state, plan).is_err() => &[
             "plan approve ID --key FILE --token-file FILE",
             "plan cancel ID",
@@ -359,12 +362,12 @@ fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
         | plan::Status::Cancelled
         | plan::Status::RolledBack => match roll_back_plan::targets(state, plan).is_empty() {
             // A rollback is not itself rolled back. To undo it, roll the version again.
-            _ if plan.leads_back() => &[],
+            _ if plan.is_rollback_plan() => &[],
             true => &[],
             false => &["rollback ID"],
         },
     };
-    verbs
+    commands
         .iter()
         .filter(|verb| !(plan.past_no_return && verb.contains("rollback")))
         .map(|verb| verb.replace("ID", &id.to_string()))

@@ -12,7 +12,7 @@ use aegis_updates_core::dry_run;
 use aegis_updates_core::fleet::label::Label;
 use aegis_updates_core::plans::deadlines::Deadlines;
 use aegis_updates_core::plans::gates::BlockedGate;
-use aegis_updates_core::plans::origins::archive_at;
+use aegis_updates_core::plans::origins::archive_digest;
 use aegis_updates_core::plans::spec::{Kind, Release};
 use aegis_updates_core::plans::strategy::Strategy;
 use serde::{Deserialize, Serialize};
@@ -164,7 +164,7 @@ pub struct RollBack {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ShownPlan {
+pub struct PlanResponse {
     pub plan: Plan,
     /// Null after a linearizable read.
     pub stale_ms: Option<u64>,
@@ -173,15 +173,15 @@ pub struct ShownPlan {
 /// The result of a committed write to a plan. If the plan cannot be read back, `plan` contains only
 /// its `id`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct PlanWritten {
+pub struct PlanWriteResponse {
     #[schema(value_type = Object)]
-    pub plan: Written,
+    pub plan: PlanRef,
 }
 
 /// The plan that a write affected: the full plan, or only its ID if it could not be read back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Written {
+pub enum PlanRef {
     Whole(Box<Plan>),
     Named { id: PlanId },
 }
@@ -297,7 +297,7 @@ impl CreatePlan {
     }
 }
 
-impl Written {
+impl PlanRef {
     pub fn id(&self) -> PlanId {
         match self {
             Self::Whole(plan) => plan.id,
@@ -313,7 +313,7 @@ impl Preview {
         refused: Option<Problem>,
     ) -> Self {
         let mut nodes = preview.waves.iter().flatten();
-        let is_had = nodes.all(|node| node.artifact_error.is_none());
+        let is_fetchable = nodes.all(|node| node.artifact_error.is_none());
         Self {
             waves: preview.waves,
             handoff_to: preview.handoff_to,
@@ -321,8 +321,8 @@ impl Preview {
             takes_ms: preview.takes_ms,
             cautions: preview.cautions,
             sha256: release.map(|release| release.sha256),
-            archive_sha256: release.and_then(|release| archive_at(&release.url)),
-            ready: preview.blocked.is_empty() && refused.is_none() && is_had,
+            archive_sha256: release.and_then(|release| archive_digest(&release.url)),
+            ready: preview.blocked.is_empty() && refused.is_none() && is_fetchable,
             red: preview.blocked.clone(),
             blocked: preview.blocked,
             basis: preview.basis,
@@ -334,15 +334,15 @@ impl Preview {
 /// The results of simulating a plan against the current cluster state, with one run per failure
 /// scenario.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Simulated {
-    pub played: Vec<Played>,
+pub struct DryRunResponse {
+    pub played: Vec<DryRunOutcome>,
     /// A warning if a scope's rollback setting overrides the plan's strategy.
     #[serde(default)]
     pub caution: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Played {
+pub struct DryRunOutcome {
     /// A description of the simulated scenario, such as the loss of a host during its restart.
     pub when: String,
     /// The plan's final status. `Paused` means that it needs an operator.
@@ -355,14 +355,14 @@ pub struct Played {
     pub detail: Option<String>,
 }
 
-impl From<dry_run::Played> for Played {
-    fn from(played: dry_run::Played) -> Self {
+impl From<dry_run::Outcome> for DryRunOutcome {
+    fn from(played: dry_run::Outcome) -> Self {
         Self {
-            when: played.wrong.told().to_owned(),
+            when: played.fault.description().to_owned(),
             status: PlanStatus::from(&played.status),
-            runs: played.runs,
-            away_most: played.away_most,
-            took_ms: played.took_ms,
+            runs: played.nodes_by_version,
+            away_most: played.max_out_of_rotation,
+            took_ms: played.duration_ms,
             detail: played.detail,
         }
     }

@@ -23,7 +23,7 @@ pub struct ActivationPolicy {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ShownPolicy {
+pub struct PolicyResponse {
     pub activation: ActivationPolicy,
     /// The URL of the trusted repository, whose signature a release needs. Null if no repository is
     /// trusted.

@@ -49,9 +49,9 @@ pub struct Releases {
 impl Releases {
     /// Finds the signed release with this version. If there are builds for several platforms,
     /// prefers the one for this machine.
-    pub fn find(self, asked: &str) -> Option<Release> {
-        let is_it = |release: &Release| version::same(&release.version, asked);
-        let same = self.releases.into_iter().filter(is_it);
+    pub fn find(self, requested: &str) -> Option<Release> {
+        let has_version = |release: &Release| version::is_same(&release.version, requested);
+        let same = self.releases.into_iter().filter(has_version);
         same.max_by_key(|release| release.platform == platform())
     }
 }

@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::base::text::few;
+use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::plans::plan;
 use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::progress::Status;
 use aegis_updates_core::scopes;
 use aegis_updates_core::scopes::RollbackPreference;
-use aegis_updates_core::state_machine::standing::{Residency, Standing, Transition, decisive};
+use aegis_updates_core::state_machine::standing::{
+    Residency, ScopeStatus, Transition, relevant_plans,
+};
 use aegis_updates_core::state_machine::state::State;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -20,7 +22,7 @@ use super::journal::Record;
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct KeepScope {
+pub struct PutScopeRequest {
     #[schema(value_type = Vec<NodeName>)]
     pub nodes: BTreeSet<NodeName>,
     /// The IDs of the approvers' tokens, each of which needs a key. All of them must approve an
@@ -40,7 +42,7 @@ pub struct Scopes {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ShownScope {
+pub struct ScopeResponse {
     pub scope: Scope,
     pub stale_ms: Option<u64>,
 }
@@ -102,20 +104,20 @@ impl Scope {
             approvers,
             rollback,
         } = scope;
-        let Standing {
+        let ScopeStatus {
             residency,
             transition,
-        } = Standing::of(state, nodes);
-        let (_, update) = decisive(state, nodes);
+        } = ScopeStatus::of(state, nodes);
+        let (_, update) = relevant_plans(state, nodes);
         let updates = || {
             state.plans.values().filter(|plan| {
-                let names = plan.asked_nodes.as_ref();
+                let names = plan.requested_nodes.as_ref();
                 plan.is_update() && names.is_none_or(|names| !names.is_disjoint(nodes))
             })
         };
         let waiting = updates().filter(|plan| plan.status == plan::Status::Pending);
         let begun = updates().filter_map(|plan| Some((plan.executed_wall_ms?, plan.id)));
-        let there = nodes.iter().filter_map(|name| state.nodes.get(name));
+        let scope_nodes = nodes.iter().filter_map(|name| state.nodes.get(name));
         Self {
             name: name.clone(),
             kind: match (approvers.len(), nodes.len()) {
@@ -128,7 +130,7 @@ impl Scope {
             nodes: nodes.clone(),
             approvers: approvers.clone(),
             rollback: *rollback,
-            versions: there
+            versions: scope_nodes
                 .filter_map(|node| node.database.version.clone())
                 .collect(),
             residency,
@@ -142,7 +144,7 @@ impl Scope {
 
     /// Returns the scope's only pending update. Fails if there are none or several, because an
     /// approver must never sign a plan that was guessed.
-    pub fn to_approve(&self) -> Result<PlanId, String> {
+    pub fn pending_update(&self) -> Result<PlanId, String> {
         let name = &self.name;
         match self.waiting[..] {
             [only] => Ok(only),
@@ -151,21 +153,21 @@ impl Scope {
                 let several: Vec<String> = self.waiting.iter().map(PlanId::to_string).collect();
                 Err(format!(
                     "scope {name} has several pending updates ({}); choose one with `aegis-updates plan approve PLAN --key FILE`",
-                    few(&several)
+                    format_names(&several)
                 ))
             }
         }
     }
 
     /// Returns the scope's most recently executed update, or an error message if there is none.
-    pub fn newest_begun(&self) -> Result<PlanId, String> {
+    pub fn last_executed_update(&self) -> Result<PlanId, String> {
         let none = || format!("no update has started on the nodes of scope {}", self.name);
         self.begun.ok_or_else(none)
     }
 
     /// Checks that all of a plan's nodes belong to this scope. An operator who rolls back a scope
     /// does not intend to affect any other node.
-    pub fn check_own<'a>(
+    pub fn check_contains_nodes<'a>(
         &self,
         id: PlanId,
         nodes: impl Iterator<Item = &'a NodeName>,
@@ -178,7 +180,7 @@ impl Scope {
         Err(format!(
             "the latest update of scope {} is {id}, which also includes {}\n  to roll back the whole plan, run `aegis-updates rollback {id}`",
             self.name,
-            few(&others)
+            format_names(&others)
         ))
     }
 }
@@ -186,7 +188,7 @@ impl Scope {
 /// Returns the failure class of `plan`: the cause of its rollback, otherwise a node's failure,
 /// otherwise the revocation of its release.
 fn failure(state: &State, plan: &Plan) -> Option<Class> {
-    let of_a_node = || {
+    let node_failure = || {
         plan.nodes.values().find_map(|node| match node.status {
             Status::Failed { class, .. } | Status::NeedsOperator { class, .. } => Some(class),
             _ => None,
@@ -196,6 +198,6 @@ fn failure(state: &State, plan: &Plan) -> Option<Class> {
         let known = state.quarantine.get(&plan.release.as_ref()?.sha256)?;
         known.is_revoked().then_some(Class::ReleaseRevoked)
     };
-    let turned = plan.turn.as_ref().map(|turn| turn.class);
-    turned.or_else(of_a_node).or_else(revoked)
+    let rollback_cause = plan.rollback.as_ref().map(|turn| turn.class);
+    rollback_cause.or_else(node_failure).or_else(revoked)
 }

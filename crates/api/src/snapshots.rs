@@ -57,7 +57,7 @@ pub struct Snapshots {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ShownSnapshot {
+pub struct StateSnapshotResponse {
     pub snapshot: Snapshot,
 }
 
@@ -120,7 +120,7 @@ impl Snapshot {
                 (SnapshotStatus::Aborted, None, None, None, Some(why.clone()))
             }
         };
-        let differ: Vec<NodeName> = snapshot.differ().cloned().collect();
+        let differ: Vec<NodeName> = snapshot.diverged_members().cloned().collect();
         let members = snapshot.found.keys();
         let is_missing = |name: &&NodeName| match status {
             SnapshotStatus::Waiting => snapshot.awaits_backup_of(name),

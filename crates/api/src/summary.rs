@@ -3,17 +3,17 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::base::duration::told;
+use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::decision::waiting;
 use aegis_updates_core::decision::waiting::{Wait, WaitKind};
-use aegis_updates_core::journal::record::who;
-use aegis_updates_core::journal::words::because;
+use aegis_updates_core::journal::record::actor_name;
+use aegis_updates_core::journal::words::detail_suffix;
 use aegis_updates_core::plans::plan::{Plan, Scope, Status};
 use aegis_updates_core::plans::progress;
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::state_machine::commands::plan::roll_back_plan::{
-    newest_update, still_on, targets,
+    newest_update, targets, targets_unchecked,
 };
 use aegis_updates_core::state_machine::restart::version_of;
 use aegis_updates_core::state_machine::state::State;
@@ -23,7 +23,7 @@ use utoipa::ToSchema;
 
 use super::nodes::{Hosts, Node};
 use super::plan::PlanStatus;
-use crate::member::Reading;
+use crate::member::StateRead;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Summary {
@@ -32,7 +32,7 @@ pub struct Summary {
     /// One-line explanation of the verdict.
     pub headline: String,
     /// Progress of the active plan, or of the first one if several are active.
-    pub progress: Option<HowFar>,
+    pub progress: Option<ProgressSummary>,
     /// The other active plans.
     #[serde(default)]
     pub beside: Vec<PlanId>,
@@ -41,7 +41,7 @@ pub struct Summary {
     pub waits: Vec<Wait>,
     pub newest_update: Option<NewestUpdate>,
     /// A later update that failed before it restarted any node.
-    pub not_begun: Option<NotBegun>,
+    pub not_begun: Option<UnstartedUpdate>,
     pub stale_ms: Option<u64>,
 }
 
@@ -62,7 +62,7 @@ pub enum Verdict {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct HowFar {
+pub struct ProgressSummary {
     pub plan: PlanId,
     pub done: usize,
     pub total: usize,
@@ -113,7 +113,7 @@ pub struct NewestUpdate {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct NotBegun {
+pub struct UnstartedUpdate {
     pub plan: PlanId,
     pub to: String,
     pub why: String,
@@ -122,44 +122,49 @@ pub struct NotBegun {
 
 /// How long the summary reports an update that failed before it started. After a day it is no
 /// longer relevant.
-const TOLD_FOR_MS: u64 = 24 * 3_600_000;
+const UNSTARTED_VISIBLE_MS: u64 = 24 * 3_600_000;
 
 /// The inputs to a summary that are not part of the replicated state.
-pub struct Seen {
+pub struct SummaryInputs {
     pub cluster: String,
     pub hosts: Hosts,
     pub waits: Vec<Wait>,
     pub has_leader: bool,
     /// Why a request to another member failed, if one did.
-    pub lost: Option<String>,
+    pub peer_error: Option<String>,
     pub wall_ms: u64,
 }
 
 impl Summary {
-    pub fn of(reading: &Reading, mut seen: Seen) -> Self {
+    pub fn of(reading: &StateRead, mut inputs: SummaryInputs) -> Self {
         let state = &*reading.state;
-        if !seen.has_leader {
-            let silent = seen.hosts.iter().filter(|(_, host)| !host.reachable);
-            let silent: Vec<&str> = silent.map(|(name, _)| name.as_str()).collect();
-            seen.waits = vec![waiting::no_quorum(&silent, seen.lost.as_deref())];
+        if !inputs.has_leader {
+            let unreachable = inputs.hosts.iter().filter(|(_, host)| !host.reachable);
+            let unreachable: Vec<&str> = unreachable.map(|(name, _)| name.as_str()).collect();
+            inputs.waits = vec![waiting::no_quorum(
+                &unreachable,
+                inputs.peer_error.as_deref(),
+            )];
         }
         let nodes: Vec<NodeState> = state
             .nodes
             .values()
-            .map(|node| NodeState::of(&Node::of(node, &seen.hosts, state), &seen.hosts, state))
+            .map(|node| NodeState::of(&Node::of(node, &inputs.hosts, state), &inputs.hosts, state))
             .collect();
-        let verdict = verdict(state, &seen);
+        let verdict = verdict(state, &inputs);
         Self {
             verdict,
-            headline: headline(verdict, state, &seen, &nodes),
-            progress: state.live_plan().map(|plan| HowFar::of(plan, state)),
+            headline: headline(verdict, state, &inputs, &nodes),
+            progress: state
+                .live_plan()
+                .map(|plan| ProgressSummary::of(plan, state)),
             beside: state.live_plan_ids().into_iter().skip(1).collect(),
             nodes,
             newest_update: newest_update(state)
-                .map(|plan| NewestUpdate::of(plan, state, seen.wall_ms)),
-            not_begun: NotBegun::of(state, seen.wall_ms),
-            cluster: seen.cluster,
-            waits: seen.waits,
+                .map(|plan| NewestUpdate::of(plan, state, inputs.wall_ms)),
+            not_begun: UnstartedUpdate::of(state, inputs.wall_ms),
+            cluster: inputs.cluster,
+            waits: inputs.waits,
             stale_ms: reading.stale_ms,
         }
     }
@@ -168,15 +173,15 @@ impl Summary {
 impl Summary {
     /// Returns the plan that is rolling back the newest update, or has fully rolled it back. If
     /// there is one, no further rollback needs to be requested.
-    pub fn way_back(&self) -> Option<PlanId> {
+    pub fn rollback_plan(&self) -> Option<PlanId> {
         let update = self.newest_update.as_ref()?;
-        let at_work = self.progress.map(|progress| progress.plan);
-        let taking = update.taken_back_by;
-        taking.filter(|taking| update.back.is_empty() || at_work == Some(*taking))
+        let active = self.progress.map(|progress| progress.plan);
+        let rollback = update.taken_back_by;
+        rollback.filter(|rollback| update.back.is_empty() || active == Some(*rollback))
     }
 }
 
-fn verdict(state: &State, seen: &Seen) -> Verdict {
+fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
     // An unreachable host does not need attention while a running plan waits for it: the plan
     // reports the wait, and pauses if it lasts. This does not apply to a drain, which waits for no
     // host.
@@ -187,11 +192,11 @@ fn verdict(state: &State, seen: &Seen) -> Verdict {
         wait.code == "daemon_silent"
             && hosts.any(|host| wait.subject.as_deref() == Some(host.as_str()))
     };
-    let needs_person = |wait: &Wait| wait.kind == WaitKind::NeedsPerson && !is_awaited(wait);
-    let heard = seen.hosts.values().all(|host| host.reachable);
+    let needs_operator = |wait: &Wait| wait.kind == WaitKind::NeedsPerson && !is_awaited(wait);
+    let all_reachable = inputs.hosts.values().all(|host| host.reachable);
     match state.live_plan() {
-        _ if !seen.has_leader => Verdict::NoQuorum,
-        _ if seen.waits.iter().any(needs_person) => Verdict::Attention,
+        _ if !inputs.has_leader => Verdict::NoQuorum,
+        _ if inputs.waits.iter().any(needs_operator) => Verdict::Attention,
         Some(plan) if plan.status == Status::RollingBack => Verdict::GoingBack,
         Some(plan) => match plan.kind {
             Kind::Update => Verdict::Updating,
@@ -199,44 +204,49 @@ fn verdict(state: &State, seen: &Seen) -> Verdict {
             Kind::Drain => Verdict::Maintenance,
             Kind::Rollback => Verdict::GoingBack,
         },
-        None if heard => Verdict::Ok,
+        None if all_reachable => Verdict::Ok,
         None => Verdict::Starting,
     }
 }
 
-fn headline(verdict: Verdict, state: &State, seen: &Seen, nodes: &[NodeState]) -> String {
+fn headline(
+    verdict: Verdict,
+    state: &State,
+    inputs: &SummaryInputs,
+    nodes: &[NodeState],
+) -> String {
     let count = nodes.len();
-    let answer = seen.hosts.values().filter(|host| host.reachable).count();
+    let reachable = inputs.hosts.values().filter(|host| host.reachable).count();
     match verdict {
         Verdict::NoQuorum => {
-            format!("{answer} of {count} daemons are reachable; the databases are not affected")
+            format!("{reachable} of {count} daemons are reachable; the databases are not affected")
         }
         Verdict::Starting => {
-            format!("{answer} of {count} daemons have reported; check again in a few seconds")
+            format!("{reachable} of {count} daemons have reported; check again in a few seconds")
         }
-        Verdict::Attention => seen.waits.first().map_or_else(String::new, with_age),
+        Verdict::Attention => inputs.waits.first().map_or_else(String::new, with_age),
         Verdict::Maintenance => {
             let plan = state.live_plan();
             plan.map_or_else(String::new, |plan| {
                 let names: Vec<&str> = plan.nodes.keys().map(NodeName::as_str).collect();
-                format!("{}{}", names.join(", "), because(&plan.detail))
+                format!("{}{}", names.join(", "), detail_suffix(&plan.detail))
             })
         }
         Verdict::Updating | Verdict::Restarting | Verdict::GoingBack => {
-            let told = |plan: &Plan| {
+            let describe = |plan: &Plan| {
                 if plan.cancelling {
-                    format!("{} is being cancelled", way(plan, nodes))
+                    format!("{} is being cancelled", describe_direction(plan, nodes))
                 } else {
-                    way(plan, nodes)
+                    describe_direction(plan, nodes)
                 }
             };
             let live: Vec<&Plan> = state.live_plans().collect();
             match live[..] {
-                [plan] => told(plan),
+                [plan] => describe(plan),
                 _ => {
                     let each = live.iter().map(|plan| {
-                        let HowFar { done, total, .. } = HowFar::of(plan, state);
-                        format!("{}: {}, {done} of {total}", plan.id, told(plan))
+                        let ProgressSummary { done, total, .. } = ProgressSummary::of(plan, state);
+                        format!("{}: {}, {done} of {total}", plan.id, describe(plan))
                     });
                     each.collect::<Vec<_>>().join("; ")
                 }
@@ -256,14 +266,14 @@ fn headline(verdict: Verdict, state: &State, seen: &Seen, nodes: &[NodeState]) -
 /// Formats a wait, followed by its duration if that is at least a second.
 fn with_age(wait: &Wait) -> String {
     let age = wait.for_ms.filter(|for_ms| *for_ms >= 1_000);
-    let age = age.map(|for_ms| format!(" (for {})", told(for_ms)));
+    let age = age.map(|for_ms| format!(" (for {})", format_duration(for_ms)));
     format!("{}{}", wait.detail, age.unwrap_or_default())
 }
 
 /// Describes the plan's current direction as `from → to`, or lists the nodes of a restart. Until
 /// the nodes have recorded rollback targets, `from` is the versions that they run.
-fn way(plan: &Plan, nodes: &[NodeState]) -> String {
-    let to = waiting::to(plan);
+fn describe_direction(plan: &Plan, nodes: &[NodeState]) -> String {
+    let to = waiting::target_versions(plan);
     if plan.kind == Kind::Restart {
         let names: Vec<&str> = plan.nodes.keys().map(NodeName::as_str).collect();
         return match names.len() {
@@ -273,12 +283,12 @@ fn way(plan: &Plan, nodes: &[NodeState]) -> String {
     }
     let others = nodes.iter().filter_map(|node| node.version.as_deref());
     let others: BTreeSet<&str> = others.filter(|version| **version != to).collect();
-    let mut said = plan
+    let mut rollback_targets = plan
         .nodes
         .values()
         .filter_map(|node| node.rollback_target.as_ref());
-    let from = match said.next() {
-        Some(_) => waiting::from(plan),
+    let from = match rollback_targets.next() {
+        Some(_) => waiting::previous_versions(plan),
         None => others.into_iter().collect::<Vec<_>>().join(" and "),
     };
     if plan.status == Status::RollingBack {
@@ -288,7 +298,7 @@ fn way(plan: &Plan, nodes: &[NodeState]) -> String {
     }
 }
 
-impl HowFar {
+impl ProgressSummary {
     fn of(plan: &Plan, state: &State) -> Self {
         let back = plan.status == Status::RollingBack;
         let is_done = |node: &&progress::Progress| {
@@ -300,18 +310,24 @@ impl HowFar {
         };
         // A plan that is rolling back or being cancelled starts no further nodes, so only those
         // that received a permit count.
-        let ends = back || plan.cancelling;
-        let moved = plan.nodes.values().filter(|node| node.permitted || !ends);
-        let total = moved.count();
+        let is_ending = back || plan.cancelling;
+        let affected = plan
+            .nodes
+            .values()
+            .filter(|node| node.permitted || !is_ending);
+        let total = affected.count();
         let done: Vec<_> = plan.nodes.values().filter(is_done).collect();
         let newest = done.iter().map(|node| node.since_run_ms).max();
         let began = plan.cost.began_run_ms;
         let first = || {
-            let takes = plan.strategy.takes(total, &plan.strategy.deadlines).0;
+            let takes = plan
+                .strategy
+                .estimate_duration(total, &plan.strategy.deadlines)
+                .0;
             let since = began.map_or(0, |began| state.run_ms().saturating_sub(began));
-            (!ends).then(|| takes.saturating_sub(since))
+            (!is_ending).then(|| takes.saturating_sub(since))
         };
-        let is_held = !back && held::told_to_wait(state, plan).is_err();
+        let is_held = !back && held::check_hold_and_window(state, plan).is_err();
         let left_ms = newest.zip(began).and_then(|(newest, began)| {
             let each = newest.checked_sub(began)? / done.len() as u64;
             let since = state.run_ms().saturating_sub(newest);
@@ -332,15 +348,16 @@ impl HowFar {
 
 impl NodeState {
     fn of(node: &Node, hosts: &Hosts, state: &State) -> Self {
-        let (doing, for_ms) = in_plan(node, state).unwrap_or_else(|| by_itself(node, hosts, state));
-        let left_ms = stays_for(node, state).filter(|_| node.reachable);
-        let doing = match objection(node, hosts, state) {
+        let (doing, for_ms) =
+            plan_activity(node, state).unwrap_or_else(|| health_activity(node, hosts, state));
+        let left_ms = step_remaining_ms(node, state).filter(|_| node.reachable);
+        let doing = match failing_soak_check(node, hosts, state) {
             Some(what) => format!("serving, but {what}"),
             None => doing.to_owned(),
         };
         // An unresponsive database reports no version, so fall back to the version of its binary.
         let installed = || version_of(state, node.digest.or(node.installed)?);
-        let version = restarted(node, state).or_else(|| node.version.clone());
+        let version = restarted_version(node, state).or_else(|| node.version.clone());
         Self {
             node: node.node.clone(),
             version: version.or_else(installed),
@@ -353,7 +370,7 @@ impl NodeState {
 }
 
 /// Returns the remaining time of the node's drain or soak, in milliseconds.
-fn stays_for(node: &Node, state: &State) -> Option<u64> {
+fn step_remaining_ms(node: &Node, state: &State) -> Option<u64> {
     let plan = state.live_plan_of(&node.node)?;
     let progress = plan.nodes.get(&node.node)?;
     let progress::Status::Updating { step: Some(step) } = progress.status else {
@@ -371,7 +388,7 @@ fn stays_for(node: &Node, state: &State) -> Option<u64> {
 
 /// Returns the version that the active plan has just restarted the node into, which the host may
 /// not have reported yet.
-fn restarted(node: &Node, state: &State) -> Option<String> {
+fn restarted_version(node: &Node, state: &State) -> Option<String> {
     let plan = state.live_plan_of(&node.node)?;
     let progress = plan.nodes.get(&node.node)?;
     let (step, binary) = match &progress.status {
@@ -385,7 +402,7 @@ fn restarted(node: &Node, state: &State) -> Option<String> {
 
 /// Returns the step that the active plan is running on the node, and how long it has run. Returns
 /// `None` if there is none or the host is unreachable.
-fn in_plan(node: &Node, state: &State) -> Option<(&'static str, Option<u64>)> {
+fn plan_activity(node: &Node, state: &State) -> Option<(&'static str, Option<u64>)> {
     let progress = state.live_plan_of(&node.node)?.nodes.get(&node.node)?;
     let step = match &progress.status {
         progress::Status::Updating { step } | progress::Status::RollingBack { step } => *step,
@@ -393,11 +410,12 @@ fn in_plan(node: &Node, state: &State) -> Option<(&'static str, Option<u64>)> {
         _ => return None,
     };
     let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
-    node.reachable.then(|| (waiting::doing(step), Some(for_ms)))
+    node.reachable
+        .then(|| (waiting::describe_step(step), Some(for_ms)))
 }
 
 /// Returns the check from the host's own configuration that is failing while the node soaks.
-fn objection<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Option<&'a str> {
+fn failing_soak_check<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Option<&'a str> {
     let progress = state.live_plan_of(&node.node)?.nodes.get(&node.node)?;
     let step = Some(progress::Step::Soaking);
     let soaks =
@@ -409,22 +427,23 @@ fn objection<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Option<&'a str
 
 /// Describes a node from its health alone, and returns how long it has been in that state. Used
 /// when no plan step applies.
-fn by_itself(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, Option<u64>) {
+fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, Option<u64>) {
     let host = hosts.get(&node.node);
     let progress = state
         .live_plan_of(&node.node)
         .and_then(|plan| plan.nodes.get(&node.node));
-    let was_away = progress.is_some_and(|progress| progress.away_since_run_ms.is_some());
-    let silent_for = host.and_then(|host| host.silent_for_ms);
+    let was_drained =
+        progress.is_some_and(|progress| progress.out_of_rotation_since_run_ms.is_some());
+    let unreachable_for = host.and_then(|host| host.silent_for_ms);
     match node.healthy {
-        None if host.and_then(|host| host.age_ms).is_none() && silent_for.is_some() => {
+        None if host.and_then(|host| host.age_ms).is_none() && unreachable_for.is_some() => {
             ("no report yet", None)
         }
         None => match host.and_then(|host| host.probed) {
-            Some(true) if was_away => ("out of rotation; daemon unreachable", silent_for),
-            Some(true) => ("serving; daemon unreachable", silent_for),
-            Some(false) => ("not serving; daemon unreachable", silent_for),
-            None => ("daemon unreachable", silent_for),
+            Some(true) if was_drained => ("out of rotation; daemon unreachable", unreachable_for),
+            Some(true) => ("serving; daemon unreachable", unreachable_for),
+            Some(false) => ("not serving; daemon unreachable", unreachable_for),
+            None => ("daemon unreachable", unreachable_for),
         },
         Some(false) => ("unhealthy", host.and_then(|host| host.unhealthy_for_ms)),
         Some(true) if node.drained == Some(true) || node.ready == Some(false) => {
@@ -434,7 +453,7 @@ fn by_itself(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, Option
     }
 }
 
-impl NotBegun {
+impl UnstartedUpdate {
     fn of(state: &State, wall_ms: u64) -> Option<Self> {
         let plan = state.plans.values().next_back()?;
         let began = plan.nodes.values().any(|node| node.permitted);
@@ -442,9 +461,9 @@ impl NotBegun {
             return None;
         }
         let ended_ms_ago = wall_ms.saturating_sub(plan.ended_wall_ms?);
-        (ended_ms_ago < TOLD_FOR_MS).then(|| Self {
+        (ended_ms_ago < UNSTARTED_VISIBLE_MS).then(|| Self {
             plan: plan.id,
-            to: waiting::to(plan),
+            to: waiting::target_versions(plan),
             why: plan.detail.clone().unwrap_or_default(),
             ended_ms_ago,
         })
@@ -458,15 +477,16 @@ impl NewestUpdate {
         let was_refused = |other: &Plan| {
             other.status == Status::Failed && other.nodes.values().all(|node| !node.permitted)
         };
-        let took_back = |other: &&Plan| other.takes_back == Some(plan.id) && !was_refused(other);
-        let taken_back_by = state.plans.values().rev().find(took_back);
-        let turned = matches!(plan.status, Status::RollingBack | Status::RolledBack);
+        let is_its_rollback =
+            |other: &&Plan| other.rolls_back == Some(plan.id) && !was_refused(other);
+        let taken_back_by = state.plans.values().rev().find(is_its_rollback);
+        let is_rolled_back = matches!(plan.status, Status::RollingBack | Status::RolledBack);
         let back: Vec<NodeName> = targets(state, plan).into_keys().collect();
         let is_restored = taken_back_by.is_some_and(|back| back.status == Status::Completed)
-            && still_on(state, plan).is_empty();
+            && targets_unchecked(state, plan).is_empty();
         let past_no_return = no_return::check(state, plan).is_err() && !is_restored;
         let strategy = &plan.strategy;
-        let written = plan.written_since(&Scope::All).into_iter();
+        let written = plan.nodes_losing_writes(&Scope::All).into_iter();
         let written = written.filter(|name| back.contains(name)).cloned();
         let mut before = targets(state, plan).into_values();
         let revoked = before.find_map(|binary| {
@@ -479,9 +499,9 @@ impl NewestUpdate {
             gives_up_writes_on: written.collect(),
             plan: plan.id,
             status: PlanStatus::from(&plan.status),
-            from: waiting::from(plan),
-            to: waiting::to(plan),
-            by: who(&plan.creator).to_owned(),
+            from: waiting::previous_versions(plan),
+            to: waiting::target_versions(plan),
+            by: actor_name(&plan.creator).to_owned(),
             detail: taken_back_by
                 .and_then(|plan| plan.detail.clone())
                 .or_else(|| plan.detail.clone()),
@@ -491,12 +511,12 @@ impl NewestUpdate {
                 .ended_wall_ms
                 .map(|ended| wall_ms.saturating_sub(ended)),
             back_takes_ms: strategy
-                .takes(back.len(), &strategy.deadlines.for_rollback())
+                .estimate_duration(back.len(), &strategy.deadlines.for_rollback())
                 .0,
             back,
             taken_back_by: taken_back_by
                 .map(|plan| plan.id)
-                .or(turned.then_some(plan.id)),
+                .or(is_rolled_back.then_some(plan.id)),
             in_quarantine: plan
                 .release
                 .as_ref()

@@ -31,7 +31,7 @@ pub struct CreateToken {
 /// The lifetime of a new secret.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Lasting {
+pub struct TokenTtl {
     #[schema(value_type = Option<Lifetime>)]
     pub ttl: Option<String>,
 }

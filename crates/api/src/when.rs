@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn milliseconds_are_kept() {
+    fn rfc3339_round_trips_milliseconds() {
         let text = rfc3339(1_795_000_000_123);
         assert_eq!(text.as_deref(), Some("2026-11-18T11:06:40.123Z"));
         assert_eq!((rfc3339(u64::MAX), rfc3339(0)), (None, None));
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_so_long_ago_or_a_time_in_utc() {
+    fn moment_parses_durations_and_utc_timestamps() {
         let read = |text: &str| {
             text.parse::<Moment>()
                 .map(|moment| moment.wall_ms(10_000_000))

@@ -98,27 +98,27 @@ impl Cli {
     /// Parses this process's arguments. If they request help or are invalid, prints the help or the
     /// usage error and exits.
     pub fn read() -> Self {
-        let given = std::env::args_os().collect::<Vec<_>>();
-        let all = given.iter().any(|word| word == "--help-all");
-        let words = given.into_iter().map(|word| {
-            if word == "--help-all" {
+        let raw_args = std::env::args_os().collect::<Vec<_>>();
+        let all = raw_args.iter().any(|arg| arg == "--help-all");
+        let args = raw_args.into_iter().map(|arg| {
+            if arg == "--help-all" {
                 "--help".into()
             } else {
-                word
+                arg
             }
         });
         let detail = if all { Detail::All } else { Detail::Common };
-        Self::parse_words(words.collect(), detail).unwrap_or_else(|error| error.exit())
+        Self::parse_args(args.collect(), detail).unwrap_or_else(|error| error.exit())
     }
 
     /// Parses a command line. A group without a command, such as `journal`, runs its `list`.
-    pub fn parse_words(mut words: Vec<OsString>, detail: Detail) -> Result<Self, clap::Error> {
+    pub fn parse_args(mut args: Vec<OsString>, detail: Detail) -> Result<Self, clap::Error> {
         let command = help::command(detail);
-        let matches = command.clone().try_get_matches_from(&words);
+        let matches = command.clone().try_get_matches_from(&args);
         let matches = matches.or_else(|error| match error.kind() {
             ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-                words.push("list".into());
-                command.try_get_matches_from(&words).map_err(|_| error)
+                args.push("list".into());
+                command.try_get_matches_from(&args).map_err(|_| error)
             }
             _ => Err(error),
         });
@@ -260,19 +260,22 @@ mod tests {
 
     #[test]
     fn group_without_command_runs_list() {
-        let of = |words: &str| {
-            let words = words.split(' ').map(OsString::from);
-            Cli::parse_words(words.collect(), Detail::Common).map(|cli| format!("{:?}", cli.verb))
+        let parse = |args: &str| {
+            let args = args.split(' ').map(OsString::from);
+            Cli::parse_args(args.collect(), Detail::Common).map(|cli| format!("{:?}", cli.verb))
         };
-        for noun in [
+        for group in [
             "journal", "plan", "node", "release", "snapshot", "scope", "token",
         ] {
-            let whole = of(&format!("aegis-updates {noun} list")).unwrap();
-            assert_eq!(of(&format!("aegis-updates {noun}")).unwrap(), whole);
-            assert_eq!(of(&format!("aegis-updates {noun} --yes")).unwrap(), whole);
+            let expected = parse(&format!("aegis-updates {group} list")).unwrap();
+            assert_eq!(parse(&format!("aegis-updates {group}")).unwrap(), expected);
+            assert_eq!(
+                parse(&format!("aegis-updates {group} --yes")).unwrap(),
+                expected
+            );
         }
-        assert!(of("aegis-updates").is_err());
-        assert!(of("aegis-updates cluster").is_err());
-        assert!(of("aegis-updates plan show").is_err());
+        assert!(parse("aegis-updates").is_err());
+        assert!(parse("aegis-updates cluster").is_err());
+        assert!(parse("aegis-updates plan show").is_err());
     }
 }

@@ -16,12 +16,12 @@ use super::args::Globals;
 use super::exit::Failure;
 
 const CONTROL_SOCKET: &str = "/run/aegis-updates/control.sock";
-const TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The contents of `~/.config/aegis-updates/cli.toml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Contexts {
+struct ContextFile {
     /// The context to use if `--context` is not given.
     current: Option<String>,
     contexts: BTreeMap<String, Context>,
@@ -36,7 +36,7 @@ struct Context {
 }
 
 /// Validates the global flags and builds the API client. Does not contact a daemon.
-pub fn session(globals: Globals) -> Result<Session, Failure> {
+pub fn build_session(globals: Globals) -> Result<Session, Failure> {
     if globals
         .reason
         .as_ref()
@@ -58,18 +58,18 @@ pub fn session(globals: Globals) -> Result<Session, Failure> {
         .map(|text| endpoint(text))
         .collect::<Result<Vec<_>, _>>()?;
     if endpoints.is_empty() {
-        let own = std::env::var_os("AEGIS_UPDATES_CONTROL_SOCKET");
-        let path = own.map_or_else(|| PathBuf::from(CONTROL_SOCKET), PathBuf::from);
+        let from_env = std::env::var_os("AEGIS_UPDATES_CONTROL_SOCKET");
+        let path = from_env.map_or_else(|| PathBuf::from(CONTROL_SOCKET), PathBuf::from);
         endpoints.push(Endpoint::ControlSocket(path));
     }
-    let authority = context.ca_file.as_deref().map(text_of).transpose()?;
+    let authority = context.ca_file.as_deref().map(read_file).transpose()?;
     let client = Client::new(Settings {
         endpoints,
         token,
         authority: authority.map(String::into_bytes),
         timeout: globals
             .timeout
-            .map_or(TIMEOUT, |timeout| timeout.as_duration()),
+            .map_or(DEFAULT_TIMEOUT, |timeout| timeout.as_duration()),
         consistency: globals.consistency,
         reason: globals.reason.clone(),
         request_key: globals.idempotency_key.clone(),
@@ -80,16 +80,16 @@ pub fn session(globals: Globals) -> Result<Session, Failure> {
 /// Reads the token from `--token-file`, `AEGIS_UPDATES_TOKEN` or the context's token file, in that
 /// order of precedence.
 fn token(globals: &Globals, context: &Context) -> Result<Option<String>, Failure> {
-    let given = std::env::var("AEGIS_UPDATES_TOKEN").unwrap_or_default();
+    let from_env = std::env::var("AEGIS_UPDATES_TOKEN").unwrap_or_default();
     let path = match &globals.token_file {
         Some(path) => path,
-        None if !given.trim().is_empty() => return Ok(Some(given.trim().to_owned())),
+        None if !from_env.trim().is_empty() => return Ok(Some(from_env.trim().to_owned())),
         None => match &context.token_file {
             Some(path) => path,
             None => return Ok(None),
         },
     };
-    Ok(Some(text_of(path)?.trim().to_owned()))
+    Ok(Some(read_file(path)?.trim().to_owned()))
 }
 
 fn endpoint(text: &str) -> Result<Endpoint, Failure> {
@@ -110,10 +110,10 @@ fn context(globals: &Globals) -> Result<Context, Failure> {
         .map(PathBuf::from)
         .or_else(|| std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".config")));
     let path = home.map(|home| home.join("aegis-updates/cli.toml"));
-    let contexts: Contexts = match path.as_ref().filter(|path| path.exists()) {
-        Some(path) => toml::from_str(&text_of(path)?)
+    let contexts: ContextFile = match path.as_ref().filter(|path| path.exists()) {
+        Some(path) => toml::from_str(&read_file(path)?)
             .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?,
-        None => Contexts::default(),
+        None => ContextFile::default(),
     };
     let Some(name) = globals.context.as_ref().or(contexts.current.as_ref()) else {
         return Ok(Context::default());
@@ -127,7 +127,7 @@ fn context(globals: &Globals) -> Result<Context, Failure> {
     })
 }
 
-fn text_of(path: impl AsRef<Path>) -> Result<String, Failure> {
+fn read_file(path: impl AsRef<Path>) -> Result<String, Failure> {
     let path = path.as_ref();
     std::fs::read_to_string(path)
         .map_err(|error| Failure::usage(format!("failed to read {}: {error}", path.display())))

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use aegis_updates_api::client::{Error, Refused};
+use aegis_updates_api::client::{Error, ErrorResponse};
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
 
 /// Every exit code with its meaning, for the help and the manual.
@@ -63,7 +63,7 @@ const CHECK_FIRST: &str = "the request may still take effect. Check `aegis-updat
 impl Exit {
     /// Returns the exit code for a plan's current state. The second argument is the final status
     /// that the caller requested, which counts as success.
-    pub fn of_plan(plan: &Plan, asked: PlanStatus) -> Self {
+    pub fn of_plan(plan: &Plan, expected: PlanStatus) -> Self {
         // A plan that is being cancelled ends without an operator, even if it is paused or keeps a
         // node drained.
         if plan.cancelling && plan.ended_at.is_none() {
@@ -74,12 +74,12 @@ impl Exit {
         }
         let mut nodes = plan.node_statuses.values();
         let needs_operator = nodes.any(|node| *node == NodeStatus::NeedsOperator);
-        Self::of_status(plan.status, needs_operator, asked)
+        Self::from_status(plan.status, needs_operator, expected)
     }
 
-    fn of_status(status: PlanStatus, needs_operator: bool, asked: PlanStatus) -> Self {
+    fn from_status(status: PlanStatus, needs_operator: bool, expected: PlanStatus) -> Self {
         match status {
-            _ if status == asked => Self::Reached,
+            _ if status == expected => Self::Reached,
             PlanStatus::Completed => Self::Reached,
             PlanStatus::RolledBack => Self::RolledBack,
             PlanStatus::Cancelled => Self::Cancelled,
@@ -99,8 +99,8 @@ impl From<Exit> for ExitCode {
 }
 
 impl Failure {
-    pub fn usage(what: impl Into<String>) -> Self {
-        Self::Usage(what.into())
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self::Usage(message.into())
     }
 
     /// Returns the exit code for this error.
@@ -111,17 +111,17 @@ impl Failure {
             Self::Client(Error::Unreachable { .. }) => Exit::Unavailable,
             Self::Client(Error::OutcomeUnknown { .. }) => Exit::OutcomeUnknown,
             Self::Client(Error::NotUnderstood { .. }) => Exit::Internal,
-            Self::Client(Error::Refused(refused)) => of_refused(refused),
+            Self::Client(Error::Refused(refused)) => exit_for_response(refused),
         }
     }
 }
 
 /// Maps the HTTP status of an error response to an exit code.
-fn of_refused(refused: &Refused) -> Exit {
+fn exit_for_response(refused: &ErrorResponse) -> Exit {
     match refused.status {
         400 => Exit::Usage,
         401 | 403 => Exit::NotAllowed,
-        503 if refused.is_unknown() => Exit::OutcomeUnknown,
+        503 if refused.is_outcome_unknown() => Exit::OutcomeUnknown,
         429 | 503 => Exit::Unavailable,
         500.. => Exit::Internal,
         _ => Exit::Refused,
@@ -140,7 +140,7 @@ impl fmt::Display for Failure {
             Self::Client(error) => {
                 write!(f, "error: {error}")?;
                 let remedy = match error {
-                    Error::Refused(refused) if refused.is_unknown() => CHECK_FIRST,
+                    Error::Refused(refused) if refused.is_outcome_unknown() => CHECK_FIRST,
                     Error::Refused(refused) if refused.is_leaderless() => {
                         "run `aegis-updates status` to see which daemons are unreachable, start them, and retry"
                     }
@@ -166,8 +166,8 @@ impl fmt::Display for Failure {
                     write!(f, "\n  help: {remedy}")
                 }
             }
-            Self::Usage(what) => write!(f, "error: {what}"),
-            Self::NotConfirmed(what) => write!(f, "no changes were made: {what}"),
+            Self::Usage(message) => write!(f, "error: {message}"),
+            Self::NotConfirmed(message) => write!(f, "no changes were made: {message}"),
         }
     }
 }
@@ -177,19 +177,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_update_taken_back_is_no_success_and_a_rollback_asked_for_is() {
-        let ended = |status, asked| Exit::of_status(status, false, asked);
+    fn rollback_is_success_only_if_requested() {
+        let exit_for = |status, expected| Exit::from_status(status, false, expected);
         let (forward, back) = (PlanStatus::Completed, PlanStatus::RolledBack);
-        assert_eq!(ended(PlanStatus::Completed, forward), Exit::Reached);
-        assert_eq!(ended(PlanStatus::RolledBack, forward), Exit::RolledBack);
-        assert_eq!(ended(PlanStatus::RolledBack, back), Exit::Reached);
-        assert_eq!(ended(PlanStatus::Failed, back), Exit::PlanFailed);
-        assert_eq!(ended(PlanStatus::Cancelled, forward), Exit::Cancelled);
+        assert_eq!(exit_for(PlanStatus::Completed, forward), Exit::Reached);
+        assert_eq!(exit_for(PlanStatus::RolledBack, forward), Exit::RolledBack);
+        assert_eq!(exit_for(PlanStatus::RolledBack, back), Exit::Reached);
+        assert_eq!(exit_for(PlanStatus::Failed, back), Exit::PlanFailed);
+        assert_eq!(exit_for(PlanStatus::Cancelled, forward), Exit::Cancelled);
         let cancelled = PlanStatus::Cancelled;
-        assert_eq!(ended(cancelled, cancelled), Exit::Reached);
-        assert_eq!(ended(PlanStatus::Paused, forward), Exit::NeedsOperator);
-        assert_eq!(ended(PlanStatus::InProgress, forward), Exit::StillRunning);
-        let stuck = Exit::of_status(PlanStatus::Failed, true, forward);
+        assert_eq!(exit_for(cancelled, cancelled), Exit::Reached);
+        assert_eq!(exit_for(PlanStatus::Paused, forward), Exit::NeedsOperator);
+        assert_eq!(
+            exit_for(PlanStatus::InProgress, forward),
+            Exit::StillRunning
+        );
+        let stuck = Exit::from_status(PlanStatus::Failed, true, forward);
         assert_eq!(stuck, Exit::NeedsOperator);
     }
 }

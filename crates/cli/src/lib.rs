@@ -46,7 +46,7 @@ struct Session {
 }
 
 /// The result of a command: its exit code, or an error to print.
-type Done = Result<Exit, Failure>;
+type CommandResult = Result<Exit, Failure>;
 
 /// Runs a command that does not need the daemon's local state, and returns its exit code. Errors
 /// are printed to stderr.
@@ -58,7 +58,7 @@ pub async fn run(globals: Globals, verb: Verb) -> Exit {
             term::data(String::from_utf8_lossy(&script).trim_end());
             return Exit::Reached;
         }
-        verb => match endpoint::session(globals) {
+        verb => match endpoint::build_session(globals) {
             Ok(session) => dispatch(&session, verb).await,
             Err(failure) => Err(failure),
         },
@@ -69,7 +69,7 @@ pub async fn run(globals: Globals, verb: Verb) -> Exit {
     })
 }
 
-async fn dispatch(session: &Session, verb: Verb) -> Done {
+async fn dispatch(session: &Session, verb: Verb) -> CommandResult {
     match verb {
         Verb::Roll(verbs) => roll::run(session, verbs).await,
         Verb::Top(verbs) => top::run(session, verbs).await,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// The oldest cache epoch from which a value for `key` may be served.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Floor {
+pub struct CacheFloor {
     pub key: String,
     /// Never decreases.
     pub epoch: u64,

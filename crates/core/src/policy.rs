@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::duration::told;
+use crate::base::duration::format_duration;
 use crate::base::ids::{NodeName, PlanId};
 use crate::plans::window::Window;
 
@@ -53,7 +53,7 @@ pub enum Reason {
     OtherCohort(String),
     #[error("the update window {0} (UTC) is closed or has too little time left")]
     Outside(Window),
-    #[error("the signer advises waiting another {}", told(*left_ms))]
+    #[error("the signer advises waiting another {}", format_duration(*left_ms))]
     TooEarly { left_ms: u64 },
     #[error("the release requires approval")]
     Approvals,
@@ -82,7 +82,7 @@ impl Policy {
     /// Returns every reason that this policy has not to roll `candidate`.
     pub fn reasons(&self, candidate: &Candidate<'_>) -> Vec<Reason> {
         let now = candidate.now_unix_ms;
-        let hours = match &self.window {
+        let window_reason = match &self.window {
             None => Some(Reason::NotScheduled),
             Some(window) if window.left_ms(now) >= Some(candidate.takes_ms) => None,
             Some(window) => Some(Reason::Outside(window.clone())),
@@ -92,7 +92,7 @@ impl Policy {
             .filter(|cohort| !self.cohorts.contains(*cohort));
         let early = candidate.not_before_unix_ms.filter(|from| now < *from);
         let found = [
-            hours,
+            window_reason,
             cohort.map(|cohort| Reason::OtherCohort(cohort.to_owned())),
             early.map(|from| Reason::TooEarly {
                 left_ms: from - now,
@@ -107,7 +107,7 @@ impl Policy {
 
 impl From<Vec<Reason>> for Decision {
     fn from(reasons: Vec<Reason>) -> Self {
-        match reasons.iter().all(Reason::passes) {
+        match reasons.iter().all(Reason::is_transient) {
             true if reasons.is_empty() => Self::Allow,
             true => Self::Defer(reasons),
             false => Self::Deny(reasons),
@@ -136,7 +136,7 @@ impl Reason {
         }
     }
 
-    const fn passes(&self) -> bool {
+    const fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::Outside(_)
@@ -154,19 +154,19 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
 
-    fn judged(policy: &Policy, candidate: Candidate<'_>) -> String {
-        let (word, reasons) = match policy.reasons(&candidate).into() {
+    fn evaluate(policy: &Policy, candidate: Candidate<'_>) -> String {
+        let (verdict, reasons) = match policy.reasons(&candidate).into() {
             Decision::Allow => ("allow", Vec::new()),
             Decision::Defer(reasons) => ("defer", reasons),
             Decision::Deny(reasons) => ("deny", reasons),
         };
-        reasons
-            .iter()
-            .fold(word.to_owned(), |text, reason| text + " " + reason.code())
+        reasons.iter().fold(verdict.to_owned(), |text, reason| {
+            text + " " + reason.code()
+        })
     }
 
     #[test]
-    fn every_reason_is_said_and_the_gravest_decides() {
+    fn all_reasons_are_listed_and_deny_outranks_defer() {
         let policy = Policy {
             window: Some("daily 02:00-04:00".parse().unwrap()),
             cohorts: ["early".to_owned()].into(),
@@ -180,17 +180,17 @@ mod tests {
             now_unix_ms: 3 * HOUR,
             ..Candidate::default()
         };
-        assert_eq!(judged(&policy, due), "allow");
+        assert_eq!(evaluate(&policy, due), "allow");
         let long = Candidate {
             takes_ms: HOUR + 1,
             ..due
         };
-        assert_eq!(judged(&policy, long), "defer outside_window");
+        assert_eq!(evaluate(&policy, long), "defer outside_window");
         let early = Candidate {
             now_unix_ms: HOUR,
             ..due
         };
-        assert_eq!(judged(&policy, early), "defer outside_window too_early");
+        assert_eq!(evaluate(&policy, early), "defer outside_window too_early");
         let other = Candidate {
             cohort: Some("beta"),
             approvals: 0,
@@ -199,15 +199,15 @@ mod tests {
             ..early
         };
         assert_eq!(
-            judged(&policy, other),
+            evaluate(&policy, other),
             "deny outside_window other_cohort too_early not_approved hard_fork irreversible"
         );
     }
 
     #[test]
-    fn nothing_becomes_active_unless_somebody_asked_for_that() {
+    fn default_policy_denies() {
         assert_eq!(
-            judged(&Policy::default(), Candidate::default()),
+            evaluate(&Policy::default(), Candidate::default()),
             "deny not_scheduled"
         );
     }

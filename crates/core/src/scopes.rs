@@ -36,7 +36,7 @@ pub enum RollbackPreference {
 }
 
 impl RollbackPreference {
-    pub const fn told(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::Automatic => "a failed or revoked release is rolled back automatically",
             Self::Manual => {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::base64::Base64;
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, SnapshotId};
-use crate::releases::certificate::is_by;
+use crate::releases::certificate::verify_signature;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
@@ -76,9 +76,9 @@ pub struct Signed {
 }
 
 impl Signed {
-    pub fn is_of(&self, statement: &str) -> bool {
+    pub fn verifies(&self, statement: &str) -> bool {
         let Self { key, signature } = self;
-        is_by(key.as_bytes(), statement.as_bytes(), signature.as_bytes())
+        verify_signature(key.as_bytes(), statement.as_bytes(), signature.as_bytes())
     }
 }
 
@@ -99,7 +99,7 @@ impl Snapshot {
     }
 
     /// Returns the nodes whose database backup is still missing.
-    pub fn without_backup(&self) -> impl Iterator<Item = &NodeName> {
+    pub fn missing_backups(&self) -> impl Iterator<Item = &NodeName> {
         let missing = self.backups.iter().filter(|(_, backup)| backup.is_none());
         missing.map(|(node, _)| node)
     }
@@ -109,7 +109,7 @@ impl Snapshot {
     }
 
     /// Returns the members whose digest differs from the committed one.
-    pub fn differ(&self) -> impl Iterator<Item = &NodeName> {
+    pub fn diverged_members(&self) -> impl Iterator<Item = &NodeName> {
         let digest = match &self.status {
             Status::Committed { digest, .. } => Some(digest),
             _ => None,

@@ -13,9 +13,9 @@ use rustix::time::{ClockId, clock_gettime};
 /// The clock of the current boot. It holds a digest of the boot ID, because times from different
 /// boots cannot be compared.
 #[derive(Debug, Clone, Copy)]
-pub struct Boot(Digest);
+pub struct BootClock(Digest);
 
-impl Boot {
+impl BootClock {
     #[cfg(not(feature = "replay"))]
     pub fn read() -> io::Result<Self> {
         let id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;

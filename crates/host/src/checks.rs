@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aegis_updates_core::base::address::without_secrets;
-use aegis_updates_http_client::{Trust, builder, cause};
+use aegis_updates_core::base::address::redact_url;
+use aegis_updates_http_client::{TlsTrust, builder, root_cause};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use url::Url;
@@ -35,7 +35,7 @@ pub struct Check {
 
 /// Why a check did not pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Objection {
+pub enum CheckFailure {
     /// The check ran, and its result counts against the release.
     Failed(String),
     /// The check produced no result, so it neither passes nor fails the release.
@@ -45,9 +45,9 @@ pub enum Objection {
 impl Check {
     /// Returns why the check's configuration is invalid, if it is.
     pub fn problem(&self) -> Option<&'static str> {
-        let asks = self.prometheus.is_some();
+        let uses_prometheus = self.prometheus.is_some();
         let bounded = self.most.is_some() || self.least.is_some();
-        match (asks, self.command.is_empty()) {
+        match (uses_prometheus, self.command.is_empty()) {
             (true, false) => Some("has both `prometheus` and `command`; split it into two checks"),
             (false, true) => Some("needs `prometheus` or `command`"),
             (true, true) if self.query.is_none() => Some("needs a `query`"),
@@ -60,53 +60,53 @@ impl Check {
     }
 
     /// Runs the check once.
-    pub async fn ask(&self, node: &str, within: Duration) -> Result<(), Objection> {
+    pub async fn run(&self, node: &str, within: Duration) -> Result<(), CheckFailure> {
         let Some(server) = &self.prometheus else {
             let ran = program::run(&self.command, node, "", within).await;
             return ran.map_err(|error| match error {
-                program::Error::Refused { .. } => Objection::Failed(error.to_string()),
-                program::Error::NotRun { .. } => Objection::Unknown(error.to_string()),
+                program::Error::Failed { .. } => CheckFailure::Failed(error.to_string()),
+                program::Error::NoResult { .. } => CheckFailure::Unknown(error.to_string()),
             });
         };
         let query = self.query.as_deref().unwrap_or_default();
-        let answer = answered(server, query, within).await;
-        let values = answer.and_then(|answer| values(&answer));
+        let response = query_prometheus(server, query, within).await;
+        let values = response.and_then(|response| values(&response));
         let values = values.map_err(|why| {
-            let server = without_secrets(server);
-            Objection::Unknown(format!("{server}: {why}"))
+            let server = redact_url(server);
+            CheckFailure::Unknown(format!("{server}: {why}"))
         })?;
-        values.iter().try_for_each(|value| self.judge(value))
+        values.iter().try_for_each(|value| self.check_bounds(value))
     }
 
-    fn judge(&self, (of, value): &(String, f64)) -> Result<(), Objection> {
-        let of = if of.is_empty() {
+    fn check_bounds(&self, (series, value): &(String, f64)) -> Result<(), CheckFailure> {
+        let series = if series.is_empty() {
             String::new()
         } else {
-            format!(" ({of})")
+            format!(" ({series})")
         };
         match (self.most, self.least) {
-            _ if value.is_nan() => Err(Objection::Unknown(format!("the result is NaN{of}"))),
-            (Some(most), _) if *value > most => Err(Objection::Failed(format!(
-                "{value}{of} is above the maximum of {most}"
+            _ if value.is_nan() => Err(CheckFailure::Unknown(format!("the result is NaN{series}"))),
+            (Some(most), _) if *value > most => Err(CheckFailure::Failed(format!(
+                "{value}{series} is above the maximum of {most}"
             ))),
-            (_, Some(least)) if *value < least => Err(Objection::Failed(format!(
-                "{value}{of} is below the minimum of {least}"
+            (_, Some(least)) if *value < least => Err(CheckFailure::Failed(format!(
+                "{value}{series} is below the minimum of {least}"
             ))),
             _ => Ok(()),
         }
     }
 }
 
-async fn answered(server: &str, query: &str, within: Duration) -> Result<Value, String> {
-    let client = builder(Trust::System).timeout(within).build();
-    let client = client.map_err(|error| cause(&error))?;
+async fn query_prometheus(server: &str, query: &str, within: Duration) -> Result<Value, String> {
+    let client = builder(TlsTrust::System).timeout(within).build();
+    let client = client.map_err(|error| root_cause(&error))?;
     let url = format!("{}/api/v1/query", server.trim_end_matches('/'));
     let url =
         Url::parse_with_params(&url, [("query", query)]).map_err(|error| error.to_string())?;
-    let asked = client.get(url).send().await;
-    let answer = asked.map_err(|error| cause(&error.without_url()))?;
-    let status = answer.status();
-    let body: Value = answer
+    let sent = client.get(url).send().await;
+    let response = sent.map_err(|error| root_cause(&error.without_url()))?;
+    let status = response.status();
+    let body: Value = response
         .json()
         .await
         .map_err(|_| format!("not a Prometheus response (HTTP status {status})"))?;
@@ -118,10 +118,10 @@ async fn answered(server: &str, query: &str, within: Duration) -> Result<Value, 
 
 /// Extracts the labels and values of an instant vector or a scalar. See "Expression query result
 /// formats" in the Prometheus HTTP API documentation.
-fn values(answer: &Value) -> Result<Vec<(String, f64)>, String> {
+fn values(response: &Value) -> Result<Vec<(String, f64)>, String> {
     let (kind, result) = (
-        answer["data"]["resultType"].as_str(),
-        &answer["data"]["result"],
+        response["data"]["resultType"].as_str(),
+        &response["data"]["result"],
     );
     let number = |sample: &Value| sample[1].as_str().and_then(|text| text.parse().ok());
     let values: Option<Vec<_>> = match kind {
@@ -153,14 +153,16 @@ mod tests {
 
     use super::*;
 
-    fn judged(check: &Check, result: &Value) -> Result<(), Objection> {
-        let answer = json!({ "status": "success", "data": result });
-        let values = values(&answer).map_err(Objection::Unknown)?;
-        values.iter().try_for_each(|value| check.judge(value))
+    fn check_result(check: &Check, result: &Value) -> Result<(), CheckFailure> {
+        let response = json!({ "status": "success", "data": result });
+        let values = values(&response).map_err(CheckFailure::Unknown)?;
+        values
+            .iter()
+            .try_for_each(|value| check.check_bounds(value))
     }
 
     #[test]
-    fn every_value_is_compared_and_none_is_no_verdict() {
+    fn all_values_are_checked_and_no_data_is_unknown() {
         let check = Check {
             most: Some(0.5),
             least: Some(0.0),
@@ -168,20 +170,29 @@ mod tests {
         };
         let row = |value: &str| json!({ "metric": { "__name__": "errors", "job": "db" }, "value": [1.0, value] });
         let vector = |rows: &[Value]| json!({ "resultType": "vector", "result": rows });
-        assert_eq!(judged(&check, &vector(&[row("0"), row("0.5")])), Ok(()));
-        let failed = |text: &str| Err(Objection::Failed(text.to_owned()));
-        let high = judged(&check, &vector(&[row("0"), row("0.7")]));
+        assert_eq!(
+            check_result(&check, &vector(&[row("0"), row("0.5")])),
+            Ok(())
+        );
+        let failed = |text: &str| Err(CheckFailure::Failed(text.to_owned()));
+        let high = check_result(&check, &vector(&[row("0"), row("0.7")]));
         assert_eq!(high, failed("0.7 (job=db) is above the maximum of 0.5"));
         let low = json!({ "resultType": "scalar", "result": [1.0, "-1"] });
-        assert_eq!(judged(&check, &low), failed("-1 is below the minimum of 0"));
+        assert_eq!(
+            check_result(&check, &low),
+            failed("-1 is below the minimum of 0")
+        );
         for unknown in [
             vector(&[]),
             vector(&[row("NaN")]),
             vector(&[row("x")]),
             json!({}),
         ] {
-            let judged = judged(&check, &unknown);
-            assert!(matches!(judged, Err(Objection::Unknown(_))), "{judged:?}");
+            let check_result = check_result(&check, &unknown);
+            assert!(
+                matches!(check_result, Err(CheckFailure::Unknown(_))),
+                "{check_result:?}"
+            );
         }
     }
 }

@@ -14,68 +14,69 @@ use std::time::Duration;
 use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::observation::Observation;
 use aegis_updates_core::host_machine::{
-    Action, Done, Effect, Failure, FailureKind, Gave, HealthProbe, Host, Input, advance,
+    Action, Effect, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe, Host, Input,
+    advance,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::boot::{self, Boot};
+use super::boot::{self, BootClock};
 use super::effects::HostEffects;
 use super::files;
-use super::link::{Link, ProposalError};
-use super::readiness::{State, Switch};
+use super::link::{ClusterLink, ProposalError};
+use super::readiness::{ReadinessSwitch, State};
 
 /// How often the state machine gets a tick during an update. Timeouts and probes have their own
 /// timers.
 const TICK: Duration = Duration::from_millis(200);
 /// The probe interval outside an update. It matches the rate at which the leader needs samples.
-const PROBE_IDLE: Duration = Duration::from_secs(1);
+const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check that the process manager is running. Without it, the database would stay down
 /// after its next crash.
-const TEND_EVERY: Duration = Duration::from_secs(1);
-const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+const MANAGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a drain is repeated. Some databases undo it automatically: Aegis does so with its next
 /// heartbeat, within five seconds.
-const DRAIN_AGAIN: Duration = Duration::from_secs(2);
+const DRAIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// Keeps a hung probe from blocking the next one. A database that takes this long is not healthy.
-const PROBE_MAX: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reports queue up only while another is being sent. The state machine repeats a dropped one.
-const REPORTS_WAITING_MAX: usize = 16;
+const REPORT_QUEUE_CAPACITY: usize = 16;
 
 /// The host state machine and the interfaces through which it acts.
 pub struct Driver {
     pub host: Host,
     pub effects: Arc<dyn HostEffects>,
-    pub link: Arc<dyn Link>,
-    pub switch: Switch,
-    pub boot: Boot,
+    pub link: Arc<dyn ClusterLink>,
+    pub switch: ReadinessSwitch,
+    pub boot: BootClock,
 }
 
 /// A message from a background task to the loop.
-enum News {
+enum DriverEvent {
     Input(Input),
     Probed(Option<HealthProbe>),
 }
 
 /// The loop's record of its background tasks and their latest results.
 struct Background {
-    news: mpsc::UnboundedSender<News>,
+    events: mpsc::UnboundedSender<DriverEvent>,
     reports: mpsc::Sender<Observation>,
     probing: bool,
     /// When the latest probe started.
     probed_at: Option<Instant>,
-    sampled: Option<(Instant, Urgent)>,
+    sampled: Option<(Instant, SampleKey)>,
     drained_at: Option<Instant>,
     /// The ID of the running effect, and the token that cancels it.
-    act: Option<(u64, CancellationToken)>,
-    newest: Option<HealthProbe>,
+    running_effect: Option<(u64, CancellationToken)>,
+    latest_probe: Option<HealthProbe>,
     ready: bool,
 }
 
 /// The parts of a health sample whose change is sent to the leader immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Urgent {
+struct SampleKey {
     term: u64,
     healthy: bool,
     drained: bool,
@@ -88,167 +89,175 @@ impl Driver {
     ///
     /// Fails if the ledger cannot be written, because the host must not act without recording it.
     pub async fn run(mut self, mut stop: watch::Receiver<bool>) -> Result<(), files::Error> {
-        let (news, mut arriving) = mpsc::unbounded_channel();
-        let (reports, waiting) = mpsc::channel(REPORTS_WAITING_MAX);
-        let reporting = tokio::spawn(report(self.link.clone(), waiting, news.clone()));
-        let tending = tokio::spawn(tend(self.effects.clone(), news.clone()));
+        let (events, mut event_receiver) = mpsc::unbounded_channel();
+        let (reports, waiting) = mpsc::channel(REPORT_QUEUE_CAPACITY);
+        let reporting = tokio::spawn(send_reports(self.link.clone(), waiting, events.clone()));
+        let manager_monitor = tokio::spawn(monitor_process_manager(
+            self.effects.clone(),
+            events.clone(),
+        ));
         let mut background = Background {
-            news,
+            events,
             reports,
             probing: false,
             probed_at: None,
             sampled: None,
             drained_at: None,
-            act: None,
-            newest: None,
+            running_effect: None,
+            latest_probe: None,
             ready: self.host.ledger.ready,
         };
         let mut changes = self.link.changes();
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        self.tell(&mut background, Input::Restarted).await?;
-        let ended = loop {
+        self.step(&mut background, Input::Restarted).await?;
+        let result = loop {
             tokio::select! {
                 _ = stop.changed() => break Ok(()),
-                _ = ticks.tick(), if self.in_hand() => {}
-                () = at(self.due(&background)) => {}
+                _ = ticks.tick(), if self.is_updating() => {}
+                () = at(self.next_deadline(&background)) => {}
                 _ = changes.changed() => {}
-                Some(news) = arriving.recv() => {
-                    if let Err(error) = self.hear(&mut background, news).await {
+                Some(events) = event_receiver.recv() => {
+                    if let Err(error) = self.handle_event(&mut background, events).await {
                         break Err(error);
                     }
                     continue;
                 }
             }
-            if let Err(error) = self.lap(&mut background).await {
+            if let Err(error) = self.poll(&mut background).await {
                 break Err(error);
             }
         };
         reporting.abort();
-        tending.abort();
-        ended
+        manager_monitor.abort();
+        result
     }
 
     /// Feeds the current cluster state and time to the state machine, which reacts only to changes.
     /// Then starts any probe, sample or drain renewal that is due.
-    async fn lap(&mut self, background: &mut Background) -> Result<(), files::Error> {
+    async fn poll(&mut self, background: &mut Background) -> Result<(), files::Error> {
         let age = u64::try_from(self.link.contact_age().as_millis()).unwrap_or(u64::MAX);
         let at_ms = boot::now_ms().saturating_sub(age);
         // `Contact` asserts that the applied state is current, so that state must be delivered
         // first.
         if let Some(applied) = self.link.applied() {
             if applied.generation > self.host.ledger.newest {
-                self.effects.forget();
+                self.effects.invalidate_cache();
             }
-            self.tell(background, Input::Applied(applied)).await?;
+            self.step(background, Input::AppliedState(applied)).await?;
         }
-        self.tell(background, Input::Contact { at_ms }).await?;
-        self.tell(background, Input::Tick).await?;
-        if !background.probing && is_due(background.probed_at, self.probe_every()) {
-            self.probe(background);
+        self.step(background, Input::Contact { at_ms }).await?;
+        self.step(background, Input::Tick).await?;
+        if !background.probing && is_due(background.probed_at, self.probe_interval()) {
+            self.start_probe(background);
         }
-        self.sample(background);
-        if self.host.ledger.drained && is_due(background.drained_at, DRAIN_AGAIN) {
-            self.drain_again(background);
+        self.send_sample(background);
+        if self.host.ledger.drained && is_due(background.drained_at, DRAIN_RENEWAL_INTERVAL) {
+            self.renew_drain(background);
         }
         Ok(())
     }
 
     /// Returns the next time at which a probe, a sample or a state machine timeout is due.
-    fn due(&self, background: &Background) -> Option<Instant> {
+    fn next_deadline(&self, background: &Background) -> Option<Instant> {
         let probe = if background.probing {
             None
         } else {
-            background.probed_at.map(|at| at + self.probe_every())
+            background.probed_at.map(|at| at + self.probe_interval())
         };
         let now_ms = boot::now_ms();
-        let machine = self.host.due_ms(now_ms);
+        let machine = self.host.next_wakeup_ms(now_ms);
         let machine = machine.map(|due| Instant::now() + Duration::from_millis(due - now_ms));
         // Samples continue during a slow probe, or the leader would consider this host unreachable.
-        let sample = background.sampled.map(|(at, _)| at + SAMPLE_EVERY);
+        let sample = background.sampled.map(|(at, _)| at + SAMPLE_INTERVAL);
         [probe, machine, sample].into_iter().flatten().min()
     }
 
     /// Returns the probe interval. During an update, the plan sets it.
-    fn probe_every(&self) -> Duration {
-        if self.in_hand() {
-            self.host.probe_pace().0.as_duration()
+    fn probe_interval(&self) -> Duration {
+        if self.is_updating() {
+            self.host.probe_timing().0.as_duration()
         } else {
-            PROBE_IDLE
+            IDLE_PROBE_INTERVAL
         }
     }
 
     /// Whether the host has work for which it has not yet produced a result.
-    fn in_hand(&self) -> bool {
+    fn is_updating(&self) -> bool {
         let work = self.host.ledger.work.as_ref();
         work.is_some_and(|work| !work.is_answered())
     }
 
-    async fn hear(&mut self, background: &mut Background, news: News) -> Result<(), files::Error> {
-        let input = match news {
-            News::Probed(probe) => {
+    async fn handle_event(
+        &mut self,
+        background: &mut Background,
+        events: DriverEvent,
+    ) -> Result<(), files::Error> {
+        let input = match events {
+            DriverEvent::Probed(probe) => {
                 background.probing = false;
                 let Some(probe) = probe else {
                     return Ok(());
                 };
-                let known = background.newest.replace(probe.clone());
-                self.show_ready(background);
-                self.sample(background);
-                if let Some(why) = &probe.unseen {
+                let previous = background.latest_probe.replace(probe.clone());
+                self.update_readiness(background);
+                self.send_sample(background);
+                if let Some(why) = &probe.process_error {
                     // Log each reason once. The state machine must not act on a failed inspection,
                     // so it does not receive this probe.
-                    if known.is_none_or(|known| known.unseen != probe.unseen) {
+                    if previous.is_none_or(|previous| previous.process_error != probe.process_error)
+                    {
                         tracing::warn!(why, "failed to inspect the database process");
                     }
                     return Ok(());
                 }
                 Input::HealthProbe(probe)
             }
-            News::Input(input) => {
-                if let Input::Done(done) = &input
+            DriverEvent::Input(input) => {
+                if let Input::EffectDone(done) = &input
                     && background
-                        .act
+                        .running_effect
                         .as_ref()
                         .is_some_and(|(id, _)| *id == done.id)
                 {
-                    background.act = None;
+                    background.running_effect = None;
                 }
                 input
             }
         };
-        self.tell(background, input).await
+        self.step(background, input).await
     }
 
     /// Passes one input to the state machine and performs the resulting actions in order.
-    async fn tell(
+    async fn step(
         &mut self,
         background: &mut Background,
         input: Input,
     ) -> Result<(), files::Error> {
         let mut todo: VecDeque<Action> = advance(&mut self.host, input, self.boot.now()).into();
         while let Some(action) = todo.pop_front() {
-            self.act(background, action).await?;
+            self.perform(background, action).await?;
         }
         Ok(())
     }
 
-    async fn act(
+    async fn perform(
         &mut self,
         background: &mut Background,
         action: Action,
     ) -> Result<(), files::Error> {
         match action {
-            Action::Persist => self.effects.keep(&self.host.ledger).await?,
+            Action::Persist => self.effects.persist_ledger(&self.host.ledger).await?,
             Action::SetReady(ready) => {
                 background.ready = ready;
-                self.show_ready(background);
+                self.update_readiness(background);
             }
-            Action::HealthProbe => self.probe(background),
+            Action::HealthProbe => self.start_probe(background),
             // A full queue drops the report. It is repeated until it appears in the replicated
             // state.
             Action::Propose(observation) => drop(background.reports.try_send(observation)),
-            Action::Ask(permit) => self.ask(background, permit),
-            Action::Run { id, act } => self.start(background, id, act),
+            Action::RequestPermit(permit) => self.request_permit(background, permit),
+            Action::Run { id, effect: act } => self.start_effect(background, id, act),
             Action::Cancel { id } => cancel(background, id),
         }
         Ok(())
@@ -259,11 +268,12 @@ impl Driver {
     ///
     /// Failing to find the database's process does not make the node unready. The cause could be
     /// the same on every host, and would then take all healthy databases out of rotation.
-    fn show_ready(&self, background: &Background) {
-        let newest = background.newest.as_ref();
+    fn update_readiness(&self, background: &Background) {
+        let newest = background.latest_probe.as_ref();
         // Ignore the probe if the process is running but was probed at the wrong address.
-        let is_there = |probe: &&HealthProbe| probe.unseen.is_none() || probe.process.is_none();
-        let answers = newest.filter(is_there).map(|probe| probe.answers);
+        let is_usable =
+            |probe: &&HealthProbe| probe.process_error.is_none() || probe.process.is_none();
+        let answers = newest.filter(is_usable).map(|probe| probe.reports_healthy);
         let (state, reason) = match (background.ready, answers) {
             (true, Some(true)) => (State::Ready, "the database is healthy"),
             (true, Some(false)) => (State::Drained, "the database is not healthy"),
@@ -271,74 +281,74 @@ impl Driver {
             (true, None) => return,
             (false, _) => (State::Drained, "the node is being updated"),
         };
-        let known = self.switch.now();
-        if (known.state, known.reason.as_str()) != (state, reason) {
+        let previous = self.switch.current();
+        if (previous.state, previous.reason.as_str()) != (state, reason) {
             self.switch.set(state, reason);
         }
     }
 
-    fn probe(&self, background: &mut Background) {
+    fn start_probe(&self, background: &mut Background) {
         if background.probing {
             return;
         }
         background.probing = true;
         background.probed_at = Some(Instant::now());
-        let (_, patience) = self.host.probe_pace();
-        let (effects, news) = (self.effects.clone(), background.news.clone());
+        let (_, probe_timeout) = self.host.probe_timing();
+        let (effects, events) = (self.effects.clone(), background.events.clone());
         let drained = self.host.ledger.drained;
         tokio::spawn(async move {
-            let probe = timeout(PROBE_MAX, effects.probe(drained, patience)).await;
+            let probe = timeout(PROBE_TIMEOUT, effects.probe(drained, probe_timeout)).await;
             if probe.is_err() {
                 tracing::warn!("database probe timed out");
             }
             // Sending fails only if the loop has ended.
-            let _ = news.send(News::Probed(probe.ok()));
+            let _ = events.send(DriverEvent::Probed(probe.ok()));
         });
     }
 
     /// Sends a health sample to the leader every second. Sends one immediately if there is a new
     /// leader, which has no samples yet, or if a value used by the safety checks has changed.
-    fn sample(&self, background: &mut Background) {
-        let Some(probe) = background.newest.clone() else {
+    fn send_sample(&self, background: &mut Background) {
+        let Some(probe) = background.latest_probe.clone() else {
             return;
         };
-        let probe = self.host.memory.judged(probe);
-        let urgent = Urgent {
+        let probe = self.host.memory.flag_crash_loop(probe);
+        let key = SampleKey {
             term: self.link.term(),
             healthy: probe.database.healthy,
             drained: probe.database.drained,
-            ready: self.switch.now().state == State::Ready,
+            ready: self.switch.current().state == State::Ready,
         };
-        let told = background
+        let unchanged = background
             .sampled
             .as_ref()
-            .filter(|(at, told)| at.elapsed() < SAMPLE_EVERY && *told == urgent);
-        if told.is_some() {
+            .filter(|(at, unchanged)| at.elapsed() < SAMPLE_INTERVAL && *unchanged == key);
+        if unchanged.is_some() {
             return;
         }
-        background.sampled = Some((Instant::now(), urgent));
+        background.sampled = Some((Instant::now(), key));
         let (effects, link) = (self.effects.clone(), self.link.clone());
         let (ledger, switch) = (self.host.ledger.clone(), self.switch.clone());
         tokio::spawn(async move {
             let sample = effects.sample(&ledger, &probe, &switch).await;
-            link.sample(sample).await;
+            link.send_sample(sample).await;
         });
     }
 
-    fn drain_again(&self, background: &mut Background) {
+    fn renew_drain(&self, background: &mut Background) {
         background.drained_at = Some(Instant::now());
         let effects = self.effects.clone();
         tokio::spawn(async move {
-            if let Err(error) = effects.drain_again().await {
+            if let Err(error) = effects.renew_drain().await {
                 tracing::debug!(%error, "failed to renew the drain");
             }
         });
     }
 
-    fn ask(&self, background: &Background, permit: Permit) {
-        let (link, news) = (self.link.clone(), background.news.clone());
+    fn request_permit(&self, background: &Background, permit: Permit) {
+        let (link, events) = (self.link.clone(), background.events.clone());
         tokio::spawn(async move {
-            let reason = match link.permit(permit.clone()).await {
+            let reason = match link.request_permit(permit.clone()).await {
                 Err(error @ (ProposalError::Refused(_) | ProposalError::NotWritten(_))) => {
                     error.to_string()
                 }
@@ -346,22 +356,22 @@ impl Driver {
                 Ok(()) | Err(ProposalError::OutcomeUnknown) => return,
             };
             tracing::info!(reason, "permit not granted");
-            let _ = news.send(News::Input(Input::PermitRefused { permit, reason }));
+            let _ = events.send(DriverEvent::Input(Input::PermitRefused { permit, reason }));
         });
     }
 
     /// Runs an effect in the background and sends its result to the loop. A panic is reported as a
     /// permanent failure.
-    fn start(&self, background: &mut Background, id: u64, act: Effect) {
+    fn start_effect(&self, background: &mut Background, id: u64, act: Effect) {
         tracing::info!(id, act = act.name(), "acting");
-        let (effects, news) = (self.effects.clone(), background.news.clone());
+        let (effects, events) = (self.effects.clone(), background.events.clone());
         let name = act.name();
-        let unwanted = CancellationToken::new();
-        background.act = Some((id, unwanted.clone()));
+        let cancellation = CancellationToken::new();
+        background.running_effect = Some((id, cancellation.clone()));
         let running = tokio::spawn(async move {
-            let run = effects.run(&act, &unwanted);
-            if act.ends_early() {
-                unwanted.run_until_cancelled(run).await
+            let run = effects.run(&act, &cancellation);
+            if act.is_interruptible() {
+                cancellation.run_until_cancelled(run).await
             } else {
                 Some(run.await)
             }
@@ -370,17 +380,20 @@ impl Driver {
             let result = match running.await {
                 Ok(Some(result)) => result,
                 Err(error) if error.is_panic() => {
-                    Err(Failure::new(FailureKind::Lasting, error.to_string()))
+                    Err(Failure::new(FailureKind::Permanent, error.to_string()))
                 }
                 Ok(None) | Err(_) => Err(Failure::cancelled()),
             };
-            tell_outcome(id, name, &result);
-            let _ = news.send(News::Input(Input::Done(Done { id, result })));
+            log_outcome(id, name, &result);
+            let _ = events.send(DriverEvent::Input(Input::EffectDone(EffectDone {
+                id,
+                result,
+            })));
         });
     }
 }
 
-fn tell_outcome(id: u64, act: &str, result: &Result<Gave, Failure>) {
+fn log_outcome(id: u64, act: &str, result: &Result<EffectOutput, Failure>) {
     match result {
         Ok(_) => tracing::info!(id, act, "action completed"),
         Err(failure) => {
@@ -390,8 +403,11 @@ fn tell_outcome(id: u64, act: &str, result: &Result<Gave, Failure>) {
 }
 
 fn cancel(background: &mut Background, id: u64) {
-    if let Some((_, unwanted)) = background.act.take_if(|(running, _)| *running == id) {
-        unwanted.cancel();
+    if let Some((_, cancellation)) = background
+        .running_effect
+        .take_if(|(running, _)| *running == id)
+    {
+        cancellation.cancel();
     }
 }
 
@@ -407,17 +423,17 @@ fn is_due(last: Option<Instant>, every: Duration) -> bool {
 }
 
 /// Sends reports one at a time, so that they reach the log in order.
-async fn report(
-    link: Arc<dyn Link>,
+async fn send_reports(
+    link: Arc<dyn ClusterLink>,
     mut waiting: mpsc::Receiver<Observation>,
-    news: mpsc::UnboundedSender<News>,
+    events: mpsc::UnboundedSender<DriverEvent>,
 ) {
     while let Some(observation) = waiting.recv().await {
         let sequence = observation.sequence;
-        match link.observe(observation).await {
+        match link.send_report(observation).await {
             Err(ProposalError::Refused(refusal)) => {
                 tracing::warn!(sequence, %refusal, "the cluster rejected a report from this host");
-                let _ = news.send(News::Input(Input::ReportRefused { sequence }));
+                let _ = events.send(DriverEvent::Input(Input::ReportRefused { sequence }));
             }
             Ok(()) | Err(ProposalError::NotWritten(_) | ProposalError::OutcomeUnknown) => {}
         }
@@ -425,16 +441,19 @@ async fn report(
 }
 
 /// Keeps the process manager running, and passes each repair to the state machine to be reported.
-async fn tend(effects: Arc<dyn HostEffects>, news: mpsc::UnboundedSender<News>) {
+async fn monitor_process_manager(
+    effects: Arc<dyn HostEffects>,
+    events: mpsc::UnboundedSender<DriverEvent>,
+) {
     let mut problem = None;
     loop {
-        sleep(TEND_EVERY).await;
-        match effects.tend().await {
+        sleep(MANAGER_CHECK_INTERVAL).await;
+        match effects.ensure_manager_running().await {
             Ok(None) => problem = None,
             Ok(Some(detail)) => {
                 problem = None;
                 tracing::warn!("this host {detail}");
-                let _ = news.send(News::Input(Input::Mended { detail }));
+                let _ = events.send(DriverEvent::Input(Input::Repaired { detail }));
             }
             Err(error) => {
                 let text = error.to_string();

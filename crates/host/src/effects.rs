@@ -5,17 +5,17 @@
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::{Effect, Failure, Gave, HealthProbe, Ledger};
+use aegis_updates_core::host_machine::{Effect, EffectOutput, Failure, HealthProbe, Ledger};
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use super::readiness::Switch;
+use super::readiness::ReadinessSwitch;
 use super::{adapter, files, process};
 
 /// All the local I/O that the driver needs.
 pub trait HostEffects: Send + Sync + 'static {
     /// Persists the ledger, the host's record of its progress. It is durable when this returns.
-    fn keep(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>>;
+    fn persist_ledger(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>>;
 
     /// Runs one effect, such as staging a binary or stopping the database.
     ///
@@ -24,29 +24,29 @@ pub trait HostEffects: Send + Sync + 'static {
     fn run<'a>(
         &'a self,
         effect: &'a Effect,
-        unwanted: &'a CancellationToken,
-    ) -> BoxFuture<'a, Result<Gave, Failure>>;
+        cancel: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<EffectOutput, Failure>>;
 
     /// Checks the database's process, the installed file and the database's health.
-    fn probe(&self, drained: bool, patience: Millis) -> BoxFuture<'_, HealthProbe>;
+    fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe>;
 
     /// Discards the process manager's cached status. Called when the node gets a new intent.
-    fn forget(&self) {}
+    fn invalidate_cache(&self) {}
 
     /// Builds the health sample for the leader from the latest `probe`.
     fn sample<'a>(
         &'a self,
         ledger: &'a Ledger,
         probe: &'a HealthProbe,
-        switch: &'a Switch,
+        switch: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample>;
 
     /// Repeats the drain request, because some databases undo a drain automatically.
-    fn drain_again(&self) -> BoxFuture<'_, Result<(), adapter::Error>>;
+    fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>>;
 
     /// Restarts the process manager if it has died, and returns a description of the repair. Called
     /// every second. The default does nothing, which suits model databases.
-    fn tend(&self) -> BoxFuture<'_, Result<Option<String>, process::Error>> {
+    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, process::Error>> {
         Box::pin(async { Ok(None) })
     }
 }

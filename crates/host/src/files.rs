@@ -64,19 +64,19 @@ pub fn errno_at(
 /// Atomically replaces `path`. After a crash, the file has either its old or its new contents in
 /// full.
 pub fn write_durably(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
-    let aside = beside(path, ".", ".writing");
+    let temporary = beside(path, ".", ".writing");
     let mut file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(true)
         .mode(mode)
-        .open(&aside)
-        .map_err(at("create", &aside))?;
-    file.write_all(bytes).map_err(at("write", &aside))?;
+        .open(&temporary)
+        .map_err(at("create", &temporary))?;
+    file.write_all(bytes).map_err(at("write", &temporary))?;
     fail_point("files.written");
-    file.sync_all().map_err(at("sync", &aside))?;
+    file.sync_all().map_err(at("sync", &temporary))?;
     fail_point("files.synced");
-    rename_durably(&aside, path)
+    rename_durably(&temporary, path)
 }
 
 /// Renames within one directory and syncs it.
@@ -127,10 +127,10 @@ pub fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, Error> {
 
 /// Returns a path in the same directory as `path`, with a prefix and a suffix added to the file
 /// name.
-pub fn beside(path: &Path, before: &str, after: &str) -> PathBuf {
-    let mut name = OsString::from(before);
+pub fn beside(path: &Path, prefix: &str, suffix: &str) -> PathBuf {
+    let mut name = OsString::from(prefix);
     name.push(path.file_name().unwrap_or_default());
-    name.push(after);
+    name.push(suffix);
     path.with_file_name(name)
 }
 
@@ -144,7 +144,7 @@ pub fn parent(path: &Path) -> &Path {
 
 /// Runs `work` on Tokio's blocking thread pool and returns its result. A panic is propagated.
 #[cfg(not(feature = "replay"))]
-pub async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) => match error.try_into_panic() {
@@ -157,7 +157,7 @@ pub async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> T + Send + 's
 
 /// Runs `work` inline, because a replayed run is single-threaded.
 #[cfg(feature = "replay")]
-pub async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     work()
 }
 
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_durable_write_replaces_the_file_and_leaves_nothing_beside_it() {
+    fn durable_write_leaves_no_temporary_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("state.json");
         write_durably(&path, b"one", 0o600).unwrap();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_act_and_the_path_and_knows_a_full_disk() {
+    fn error_names_the_path_and_detects_a_full_disk() {
         let missing = Path::new("/nonexistent/file");
         let error = write_durably(missing, b"", 0o600).unwrap_err();
         assert_eq!(
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_away_from_the_runtime_gives_back_its_result() {
-        assert_eq!(off_runtime(|| 6 * 7).await, 42);
+    async fn run_blocking_returns_the_result() {
+        assert_eq!(run_blocking(|| 6 * 7).await, 42);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::plans::version;
-use aegis_updates_http_client::Trust;
+use aegis_updates_http_client::TlsTrust;
 use tokio::time::{Instant, sleep};
 
 use super::adapter::{self, HealthSample, aegis};
@@ -36,27 +36,30 @@ impl Error {
 /// The same number of consecutive results with the wrong version fails early, because waiting
 /// longer would not change the version.
 async fn wait(
-    look: impl AsyncFn() -> HealthSample,
+    probe: impl AsyncFn() -> HealthSample,
     check: &HealthCheck,
     expected_version: Option<&str>,
 ) -> Result<HealthSample, Error> {
     let end = Instant::now() + check.deadline;
     let needed = check.successes.max(1);
-    let (mut right, mut wrong) = (0, 0);
+    let (mut healthy_streak, mut mismatch_streak) = (0, 0);
     loop {
-        let looked = tokio::time::timeout_at(end, look()).await;
-        let sample = looked.unwrap_or_else(|_| HealthSample::sick("the health check timed out"));
-        match judge(&sample, expected_version) {
-            Verdict::Right => (right, wrong) = (right + 1, 0),
-            Verdict::Wrong(_) => (right, wrong) = (0, wrong + 1),
-            Verdict::Sick => (right, wrong) = (0, 0),
+        let probed = tokio::time::timeout_at(end, probe()).await;
+        let sample =
+            probed.unwrap_or_else(|_| HealthSample::unhealthy("the health check timed out"));
+        match classify(&sample, expected_version) {
+            Verdict::Healthy => (healthy_streak, mismatch_streak) = (healthy_streak + 1, 0),
+            Verdict::WrongVersion(_) => {
+                (healthy_streak, mismatch_streak) = (0, mismatch_streak + 1)
+            }
+            Verdict::Unhealthy => (healthy_streak, mismatch_streak) = (0, 0),
         }
-        if right >= needed {
+        if healthy_streak >= needed {
             return Ok(sample);
         }
         let late = Instant::now() + check.interval >= end;
-        match judge(&sample, expected_version) {
-            Verdict::Wrong(error) if wrong >= needed || late => return Err(error),
+        match classify(&sample, expected_version) {
+            Verdict::WrongVersion(error) if mismatch_streak >= needed || late => return Err(error),
             _ if late => {
                 return Err(Error::NotHealthy {
                     last: sample,
@@ -69,17 +72,17 @@ async fn wait(
 }
 
 enum Verdict {
-    Right,
-    Wrong(Error),
-    Sick,
+    Healthy,
+    WrongVersion(Error),
+    Unhealthy,
 }
 
-fn judge(sample: &HealthSample, expected_version: Option<&str>) -> Verdict {
+fn classify(sample: &HealthSample, expected_version: Option<&str>) -> Verdict {
     match (expected_version, &sample.version) {
-        _ if !sample.healthy => Verdict::Sick,
-        (None, _) => Verdict::Right,
-        (Some(expected), Some(found)) if version::same(expected, found) => Verdict::Right,
-        (Some(expected), found) => Verdict::Wrong(Error::WrongVersion {
+        _ if !sample.healthy => Verdict::Unhealthy,
+        (None, _) => Verdict::Healthy,
+        (Some(expected), Some(found)) if version::is_same(expected, found) => Verdict::Healthy,
+        (Some(expected), found) => Verdict::WrongVersion(Error::WrongVersion {
             expected: expected.to_owned(),
             found: found.clone().unwrap_or_else(|| "none".to_owned()),
         }),
@@ -112,7 +115,7 @@ impl HealthCheck {
     }
 
     fn client(&self) -> Result<reqwest::Client, String> {
-        adapter::client(self.timeout, Trust::Nobody).map_err(|error| error.to_string())
+        adapter::client(self.timeout, TlsTrust::NoCertificates).map_err(|error| error.to_string())
     }
 }
 
@@ -120,8 +123,8 @@ impl HealthCheck {
 /// `detail`.
 pub async fn check_node_health(check: &HealthCheck) -> HealthSample {
     match check.client() {
-        Ok(client) => aegis::look(&client, &check.url).await,
-        Err(why) => HealthSample::sick(why),
+        Ok(client) => aegis::check_health(&client, &check.url).await,
+        Err(why) => HealthSample::unhealthy(why),
     }
 }
 
@@ -133,11 +136,11 @@ pub async fn wait_for_healthy(
 ) -> Result<HealthSample, Error> {
     match check.client() {
         Ok(client) => {
-            let look = async || aegis::look(&client, &check.url).await;
-            wait(look, check, expected_version).await
+            let probe = async || aegis::check_health(&client, &check.url).await;
+            wait(probe, check, expected_version).await
         }
         Err(why) => Err(Error::NotHealthy {
-            last: HealthSample::sick(why),
+            last: HealthSample::unhealthy(why),
             deadline: check.deadline,
         }),
     }
@@ -159,33 +162,33 @@ mod tests {
 
     /// Runs the wait against `samples`, repeated in a cycle. Also returns the number of probes
     /// made.
-    async fn outcome(looks: Vec<HealthSample>) -> (Result<HealthSample, Error>, usize) {
+    async fn outcome(samples: Vec<HealthSample>) -> (Result<HealthSample, Error>, usize) {
         let taken = Mutex::new(0);
-        let look = async || {
+        let probe = async || {
             let mut taken = taken.lock().unwrap();
             *taken += 1;
-            looks[(*taken - 1) % looks.len()].clone()
+            samples[(*taken - 1) % samples.len()].clone()
         };
         let check = HealthCheck {
             interval: Duration::from_millis(1),
             deadline: Duration::from_secs(2),
             ..HealthCheck::new("")
         };
-        let outcome = wait(look, &check, Some("2.0.0")).await;
+        let outcome = wait(probe, &check, Some("2.0.0")).await;
         (outcome, *taken.lock().unwrap())
     }
 
     #[tokio::test]
-    async fn a_sick_look_begins_the_row_anew() {
-        let (good, sick) = (sample(true, "2.0.0"), sample(false, "2.0.0"));
+    async fn unhealthy_probe_resets_the_streak() {
+        let (good, unhealthy) = (sample(true, "2.0.0"), sample(false, "2.0.0"));
         let row = vec![good.clone(), good.clone(), good.clone()];
-        let looks = [vec![good.clone(), good.clone(), sick], row].concat();
-        let (outcome, taken) = outcome(looks).await;
+        let samples = [vec![good.clone(), good.clone(), unhealthy], row].concat();
+        let (outcome, taken) = outcome(samples).await;
         assert_eq!((outcome, taken), (Ok(good), 6));
     }
 
     #[tokio::test]
-    async fn another_version_in_a_row_is_final_before_the_deadline() {
+    async fn repeated_wrong_version_fails_before_the_deadline() {
         let other = sample(true, "1.0.0");
         let (outcome, taken) = outcome(vec![
             sample(false, "1"),
@@ -200,8 +203,8 @@ mod tests {
 
     #[tokio::test]
     async fn flapping_never_passes() {
-        let (good, sick) = (sample(true, "2.0.0"), sample(false, "2.0.0"));
-        let (outcome, _) = outcome(vec![good.clone(), good, sick]).await;
+        let (good, unhealthy) = (sample(true, "2.0.0"), sample(false, "2.0.0"));
+        let (outcome, _) = outcome(vec![good.clone(), good, unhealthy]).await;
         assert_eq!(outcome.unwrap_err().class(), Class::HealthGateFailed);
     }
 }

@@ -28,7 +28,7 @@ impl Install {
     }
 
     /// Returns the path that a swap replaces: the link if there is one, and otherwise the binary.
-    pub fn replaced(&self) -> &Path {
+    pub fn swap_path(&self) -> &Path {
         self.link.as_ref().unwrap_or(&self.program)
     }
 
@@ -42,18 +42,20 @@ impl Install {
     }
 
     /// Returns the directory that stores multi-file releases, each named by its binary's digest.
-    pub fn releases(&self) -> Option<PathBuf> {
+    pub fn releases_dir(&self) -> Option<PathBuf> {
         let link = self.link.as_ref()?;
         Some(files::beside(link, ".", ".aegis-updates-releases"))
     }
 
     /// Returns every executable path that a database process can have. A process that was started
     /// before the link was swapped keeps running from its old release directory.
-    pub fn may_run_as(&self) -> Vec<PathBuf> {
+    pub fn executable_paths(&self) -> Vec<PathBuf> {
         let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let kept = self.releases().and_then(|kept| fs::read_dir(kept).ok());
-        let kept = kept.into_iter().flatten().flatten();
-        let before = kept.map(|release| resolved(&self.program_of(&release.path())));
+        let stored = self
+            .releases_dir()
+            .and_then(|stored| fs::read_dir(stored).ok());
+        let stored = stored.into_iter().flatten().flatten();
+        let before = stored.map(|release| resolved(&self.program_of(&release.path())));
         std::iter::once(resolved(&self.program))
             .chain(before)
             .collect()
@@ -91,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_replaced_and_what_was_started_from_another_directory_is_known() {
+    fn release_link_resolves_current_and_stored_binaries() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().canonicalize().unwrap();
         let place = |name: &str| root.join(name);
@@ -101,15 +103,15 @@ mod tests {
         }
         symlink("aegis-2", place("current")).unwrap();
         let install = Install::new(place("current/bin/server"), Some(place("current")));
-        assert_eq!(install.replaced(), place("current"));
+        assert_eq!(install.swap_path(), place("current"));
         assert_eq!(install.program_of(&place("x")), place("x/bin/server"));
-        let kept = install.releases().unwrap();
-        fs::create_dir(&kept).unwrap();
-        symlink(place("aegis-1"), kept.join("digest")).unwrap();
+        let stored = install.releases_dir().unwrap();
+        fs::create_dir(&stored).unwrap();
+        symlink(place("aegis-1"), stored.join("digest")).unwrap();
         let expected = [place("aegis-2/bin/server"), place("aegis-1/bin/server")];
-        assert_eq!(install.may_run_as(), expected);
+        assert_eq!(install.executable_paths(), expected);
         let file = Install::from(place("aegis-1/bin/server"));
-        assert_eq!(file.replaced(), file.program());
-        assert_eq!(file.may_run_as(), [place("aegis-1/bin/server")]);
+        assert_eq!(file.swap_path(), file.program());
+        assert_eq!(file.executable_paths(), [place("aegis-1/bin/server")]);
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use aegis_updates_core::base::text::few;
+use aegis_updates_core::base::text::format_names;
 use serde::{Deserialize, Serialize};
 
 /// Counts by data model, such as `sql` or `documents`.
@@ -139,7 +139,11 @@ impl fmt::Display for Loss {
         match &self.error {
             Some(error) => write!(f, "{model}: {total} unreadable ({error})"),
             None if self.items == [model.clone()] => write!(f, "{model}: {missing} of {total}"),
-            None => write!(f, "{model}: {missing} of {total} ({})", few(&self.items)),
+            None => write!(
+                f,
+                "{model}: {missing} of {total} ({})",
+                format_names(&self.items)
+            ),
         }
     }
 }

@@ -9,14 +9,14 @@ use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::host_machine::Ledger;
 use aegis_updates_fail_point::fail_point;
 
-use super::mirrored::Mirrored;
+use super::mirrored::MirroredFile;
 use super::{files, supervisor};
 
 /// Reads and writes the ledger, and keeps the built-in supervisor's allowlist of binaries in step
 /// with it.
 #[derive(Debug, Clone)]
 pub struct LedgerFile {
-    file: Arc<Mutex<Mirrored>>,
+    file: Arc<Mutex<MirroredFile>>,
     supervisor_dir: PathBuf,
     /// The allowlist as this daemon last wrote it, to avoid a sync at every step of an update. It
     /// starts empty to force one write, because an earlier daemon's write may not have been synced.
@@ -37,7 +37,9 @@ pub enum Error {
 impl LedgerFile {
     pub fn new(ledger_dir: &Path, supervisor_dir: &Path) -> Self {
         Self {
-            file: Arc::new(Mutex::new(Mirrored::new(ledger_dir.join("ledger.json")))),
+            file: Arc::new(Mutex::new(MirroredFile::new(
+                ledger_dir.join("ledger.json"),
+            ))),
             supervisor_dir: supervisor_dir.to_owned(),
             allowed: Arc::default(),
         }
@@ -67,7 +69,7 @@ impl LedgerFile {
     /// The allowlist is written first, so that the supervisor can start the database by the time
     /// the ledger records that it may have been stopped.
     pub fn save(&self, ledger: &Ledger) -> Result<(), files::Error> {
-        let startable = ledger.startable();
+        let startable = ledger.startable_binaries();
         let mut allowed = self.allowed.lock().unwrap_or_else(PoisonError::into_inner);
         // Until some binary has run healthily, there is no allowlist and any installed binary may
         // run.
@@ -93,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_saved_is_loaded_and_only_by_its_own_node() {
+    fn ledger_round_trips_and_rejects_another_node() {
         let directory = tempfile::tempdir().unwrap();
         let file = LedgerFile::new(directory.path(), directory.path());
         let name: NodeName = "node-1".parse().unwrap();

@@ -8,7 +8,7 @@ use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::observation::Observation;
 use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::Applied;
+use aegis_updates_core::host_machine::AppliedState;
 use aegis_updates_core::plans::spec::Release;
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::refusal::Refusal;
@@ -19,9 +19,9 @@ use super::adapter::Peer;
 use crate::binary::fetch::shared::Piece;
 
 /// Reads this member's replica of the cluster state, and sends requests to other members.
-pub trait Link: Send + Sync + 'static {
+pub trait ClusterLink: Send + Sync + 'static {
     /// Returns this node's part of the applied state, or `None` if the node is not in it yet.
-    fn applied(&self) -> Option<Applied>;
+    fn applied(&self) -> Option<AppliedState>;
 
     /// Returns a receiver that wakes whenever the result of `applied` may have changed.
     fn changes(&self) -> watch::Receiver<u64>;
@@ -43,21 +43,21 @@ pub trait Link: Send + Sync + 'static {
     }
 
     /// Returns a release that the cluster will roll automatically later.
-    fn awaited(&self) -> Option<Release> {
+    fn upcoming_release(&self) -> Option<Release> {
         None
     }
 
     /// Chooses the member from which to fetch a binary that all nodes of the plan need, or all
     /// nodes of the cluster if there is no plan. Members in `excluded` are skipped. `None` means
     /// that this host downloads from the origin.
-    fn sender(&self, _left_out: &[NodeName]) -> Option<NodeName> {
+    fn choose_source_peer(&self, _excluded: &[NodeName]) -> Option<NodeName> {
         None
     }
 
     /// Fetches part of a binary from another member, starting at `offset`.
-    fn piece(
+    fn fetch_piece(
         &self,
-        _of: &NodeName,
+        _peer: &NodeName,
         _digest: Digest,
         _offset: u64,
     ) -> BoxFuture<'_, Result<Piece, String>> {
@@ -67,13 +67,13 @@ pub trait Link: Send + Sync + 'static {
     /// Returns the time since this host last knew that the cluster had a quorum.
     fn contact_age(&self) -> Duration;
 
-    fn observe(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>>;
+    fn send_report(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>>;
 
     /// Asked of the leader, who appends it only while its gates hold.
-    fn permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>>;
+    fn request_permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>>;
 
     /// Sends a health sample to the leader. Samples are not written to the log.
-    fn sample(&self, sample: Sample) -> BoxFuture<'_, ()>;
+    fn send_sample(&self, sample: Sample) -> BoxFuture<'_, ()>;
 }
 
 /// Why a host's proposal is not known to have been applied.

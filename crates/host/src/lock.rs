@@ -36,14 +36,14 @@ pub enum Error {
 /// The child that shares the lock. It is recorded beside the lock file, so that the next daemon can
 /// kill its process group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Acting {
+struct ChildRecord {
     leader: u32,
     start_ticks: u64,
 }
 
 impl ExecutorLock {
     /// Acquires the lock without waiting.
-    pub fn take(path: &Path) -> Result<Self, Error> {
+    pub fn try_acquire(path: &Path) -> Result<Self, Error> {
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -66,26 +66,26 @@ impl ExecutorLock {
 
     /// Waits up to `timeout` for the lock. If it is still held, kills the recorded child's process
     /// group and waits as long again.
-    pub async fn take_or_end(path: &Path, patience: Duration) -> Result<Self, Error> {
-        match Self::take_within(path, patience).await {
+    pub async fn acquire_or_kill(path: &Path, timeout: Duration) -> Result<Self, Error> {
+        match Self::acquire_within(path, timeout).await {
             Err(Error::Held { .. }) => {
                 let lock = path.to_owned();
-                let ended = files::off_runtime(move || end_acting(&lock));
-                ended.await.map_err(Error::Io)?;
-                Self::take_within(path, patience).await
+                let killed = files::run_blocking(move || kill_recorded_child(&lock));
+                killed.await.map_err(Error::Io)?;
+                Self::acquire_within(path, timeout).await
             }
             outcome => outcome,
         }
     }
 
-    async fn take_within(path: &Path, patience: Duration) -> Result<Self, Error> {
-        const LAP: Duration = Duration::from_millis(20);
-        let end = tokio::time::Instant::now() + patience;
+    async fn acquire_within(path: &Path, timeout: Duration) -> Result<Self, Error> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(20);
+        let end = tokio::time::Instant::now() + timeout;
         loop {
-            match Self::take(path) {
+            match Self::try_acquire(path) {
                 // Poll, because waiting on a `flock` would block a thread.
                 Err(Error::Held { .. }) if tokio::time::Instant::now() < end => {
-                    tokio::time::sleep(LAP).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 outcome => return outcome,
             }
@@ -100,47 +100,47 @@ impl ExecutorLock {
 
     /// Records the process group of a child that shares the lock. Call it as soon as the child is
     /// spawned, and with `None` once it has exited.
-    pub async fn note_acting(&self, leader: Option<u32>) -> Result<(), files::Error> {
-        let note = note_path(&self.path);
-        files::off_runtime(move || note_at(&note, leader)).await
+    pub async fn record_child(&self, leader: Option<u32>) -> Result<(), files::Error> {
+        let record_file = record_path(&self.path);
+        files::run_blocking(move || write_record(&record_file, leader)).await
     }
 }
 
-fn note_at(note: &Path, leader: Option<u32>) -> Result<(), files::Error> {
-    let acting = leader.and_then(|leader| {
+fn write_record(record_file: &Path, leader: Option<u32>) -> Result<(), files::Error> {
+    let child_record = leader.and_then(|leader| {
         let start_ticks = proc::start_ticks(leader)?;
-        Some(Acting {
+        Some(ChildRecord {
             leader,
             start_ticks,
         })
     });
-    match acting {
-        Some(acting) => {
+    match child_record {
+        Some(child_record) => {
             fail_point("lock.acting.before");
-            json_file::write(note, &acting)?;
+            json_file::write(record_file, &child_record)?;
             fail_point("lock.acting.after");
             Ok(())
         }
-        None => files::remove_durably(note),
+        None => files::remove_durably(record_file),
     }
 }
 
-fn note_path(lock: &Path) -> PathBuf {
+fn record_path(lock: &Path) -> PathBuf {
     files::beside(lock, "", ".acting")
 }
 
 /// Kills the process group that a previous executor recorded, unless its leader has exited or the
 /// PID was reused.
-fn end_acting(lock: &Path) -> Result<(), files::Error> {
-    let note = note_path(lock);
-    let Some(acting) = json_file::read::<Acting>(&note)? else {
+fn kill_recorded_child(lock: &Path) -> Result<(), files::Error> {
+    let record_file = record_path(lock);
+    let Some(child_record) = json_file::read::<ChildRecord>(&record_file)? else {
         return Ok(());
     };
-    if proc::start_ticks(acting.leader) == Some(acting.start_ticks) {
-        session::end_group(acting.leader)
-            .map_err(at("kill the process group recorded in", &note))?;
+    if proc::start_ticks(child_record.leader) == Some(child_record.start_ticks) {
+        session::kill_group(child_record.leader)
+            .map_err(at("kill the process group recorded in", &record_file))?;
     }
-    files::remove_durably(&note)
+    files::remove_durably(&record_file)
 }
 
 #[cfg(test)]
@@ -152,53 +152,59 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(20);
 
-    async fn acting_child(lock: &ExecutorLock) -> Child {
+    async fn spawn_locking_child(lock: &ExecutorLock) -> Child {
         let mut command = Command::new("/bin/sleep");
         command.arg("600").stdin(lock.for_child().unwrap());
-        session::own_session(&mut command, ResourceLimits::default(), None);
+        session::set_new_session(&mut command, ResourceLimits::default(), None);
         session::spawn(&mut command).await.unwrap()
     }
 
     #[tokio::test]
-    async fn a_second_executor_is_refused_until_the_first_is_gone() {
+    async fn lock_is_exclusive_until_dropped() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("executor.lock");
-        let first = ExecutorLock::take(&path).unwrap();
-        assert!(matches!(ExecutorLock::take(&path), Err(Error::Held { .. })));
+        let first = ExecutorLock::try_acquire(&path).unwrap();
+        assert!(matches!(
+            ExecutorLock::try_acquire(&path),
+            Err(Error::Held { .. })
+        ));
         drop(first);
-        ExecutorLock::take_or_end(&path, LONG).await.unwrap();
+        ExecutorLock::acquire_or_kill(&path, LONG).await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_child_that_acts_holds_the_lock_beyond_its_parents_and_can_be_ended() {
+    async fn orphaned_child_holds_the_lock_until_killed() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("executor.lock");
-        let first = ExecutorLock::take(&path).unwrap();
-        let mut child = acting_child(&first).await;
-        first.note_acting(child.id()).await.unwrap();
+        let first = ExecutorLock::try_acquire(&path).unwrap();
+        let mut child = spawn_locking_child(&first).await;
+        first.record_child(child.id()).await.unwrap();
         drop(first);
-        assert!(matches!(ExecutorLock::take(&path), Err(Error::Held { .. })));
-        ExecutorLock::take_or_end(&path, Duration::from_secs(1))
+        assert!(matches!(
+            ExecutorLock::try_acquire(&path),
+            Err(Error::Held { .. })
+        ));
+        ExecutorLock::acquire_or_kill(&path, Duration::from_secs(1))
             .await
             .unwrap();
         assert!(!child.wait().await.unwrap().success());
-        assert!(!note_path(&path).exists());
+        assert!(!record_path(&path).exists());
     }
 
     #[tokio::test]
-    async fn a_note_about_another_life_of_a_pid_ends_nobody() {
+    async fn stale_record_does_not_kill_a_reused_pid() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("executor.lock");
-        let first = ExecutorLock::take(&path).unwrap();
-        let mut child = acting_child(&first).await;
+        let first = ExecutorLock::try_acquire(&path).unwrap();
+        let mut child = spawn_locking_child(&first).await;
         let leader = child.id().unwrap();
-        let stale = Acting {
+        let stale = ChildRecord {
             leader,
             start_ticks: proc::start_ticks(leader).unwrap() + 1,
         };
         let bytes = serde_json::to_vec(&stale).unwrap();
-        files::write_durably(&note_path(&path), &bytes, 0o600).unwrap();
-        end_acting(&path).unwrap();
+        files::write_durably(&record_path(&path), &bytes, 0o600).unwrap();
+        kill_recorded_child(&path).unwrap();
         assert!(
             child.try_wait().unwrap().is_none(),
             "an unrelated process must not be killed"

@@ -52,19 +52,19 @@ pub enum Error {
 /// `add_format` adds it later.
 pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
     let marker = path(install_path);
-    let words = Marker {
+    let contents = Marker {
         cluster: cluster.to_owned(),
     };
-    let bytes = serde_json::to_vec(&words)
+    let bytes = serde_json::to_vec(&contents)
         .map_err(|error| Error::Io(at("encode", &marker)(io::Error::other(error))))?;
     // The name includes the PID, so that two daemons never write the same temporary file.
-    let aside = files::beside(&marker, "", &format!(".{}", std::process::id()));
-    files::write_durably(&aside, &bytes, 0o644).map_err(Error::Io)?;
+    let temporary = files::beside(&marker, "", &format!(".{}", std::process::id()));
+    files::write_durably(&temporary, &bytes, 0o644).map_err(Error::Io)?;
     // Unlike a rename, a hard link fails if the target exists, so the first daemon wins.
     fail_point("marker.before");
-    let linked = fs::hard_link(&aside, &marker);
+    let linked = fs::hard_link(&temporary, &marker);
     fail_point("marker.linked");
-    files::remove_durably(&aside).map_err(Error::Io)?;
+    files::remove_durably(&temporary).map_err(Error::Io)?;
     match linked {
         Ok(()) => {
             files::sync_parent(&marker).map_err(Error::Io)?;
@@ -114,7 +114,7 @@ pub fn owner(install_path: &Path) -> Result<Option<String>, Error> {
         return Ok(None);
     };
     match json_file::parse::<Marker>(&marker, &bytes) {
-        Ok(words) => Ok(Some(words.cluster)),
+        Ok(contents) => Ok(Some(contents.cluster)),
         Err(error) if json_file::is_too_new(&error) => Err(Error::Io(error)),
         Err(_) => Err(Error::Damaged { marker }),
     }
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_cluster_owns_and_another_is_refused() {
+    fn second_cluster_cannot_claim() {
         let directory = tempfile::tempdir().unwrap();
         let install_path = directory.path().join("database");
         assert_eq!(owner(&install_path).unwrap(), None);
@@ -141,20 +141,21 @@ mod tests {
     }
 
     #[test]
-    fn remove_that_file_is_not_the_first_advice() {
+    fn error_suggests_checking_the_data_dir_before_removal() {
         let directory = tempfile::tempdir().unwrap();
         let install_path = directory.path().join("database");
         claim(&install_path, "c1").unwrap();
-        let said = claim(&install_path, "c2").unwrap_err().to_string();
-        let place = |words: &str| {
-            said.find(words)
-                .unwrap_or_else(|| panic!("{words}: {said}"))
+        let message = claim(&install_path, "c2").unwrap_err().to_string();
+        let position = |contents: &str| {
+            message
+                .find(contents)
+                .unwrap_or_else(|| panic!("{contents}: {message}"))
         };
-        assert!(place("node.data_dir") < place("rm "));
+        assert!(position("node.data_dir") < position("rm "));
     }
 
     #[test]
-    fn a_marker_that_cannot_be_read_is_nobodys_and_refused() {
+    fn damaged_marker_rejects_the_claim() {
         let directory = tempfile::tempdir().unwrap();
         let install_path = directory.path().join("database");
         fs::write(path(&install_path), b"{}").unwrap();

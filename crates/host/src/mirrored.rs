@@ -19,20 +19,20 @@ use super::json_file;
 
 /// The start of the first field, which holds the SHA-256 of everything after it except the trailing
 /// padding.
-const SUM: &str = r#"{"sha256":""#;
-const SUM_END: &str = r#"","#;
+const CHECKSUM_PREFIX: &str = r#"{"sha256":""#;
+const CHECKSUM_SUFFIX: &str = r#"","#;
 /// Files are padded with spaces to a multiple of this size, so that their length rarely changes.
-const STEP: usize = 8_192;
+const PADDING_BLOCK: usize = 8_192;
 
 #[derive(Debug)]
-pub struct Mirrored {
+pub struct MirroredFile {
     paths: [PathBuf; 2],
     /// The length of both files while they are known to be intact and synced, and 0 otherwise. Only
     /// then is it safe to overwrite one in place.
     length: usize,
 }
 
-impl Mirrored {
+impl MirroredFile {
     pub fn new(path: PathBuf) -> Self {
         let mirror = files::beside(&path, "", ".mirror");
         Self {
@@ -54,9 +54,9 @@ impl Mirrored {
             if json_file::is_too_new(&damage) {
                 return Err(damage);
             }
-            let whole = read(mirror).ok().flatten().ok_or(damage)?;
+            let intact = read(mirror).ok().flatten().ok_or(damage)?;
             tracing::warn!(path = %first.display(), "file is damaged; reading its mirror instead");
-            Ok(Some(whole))
+            Ok(Some(intact))
         })
     }
 
@@ -67,9 +67,12 @@ impl Mirrored {
             .map_err(|error| at("encode", self.path())(error.into()))?;
         let fields = text.trim_start_matches('{');
         let sum = Digest::of(fields.as_bytes());
-        let mut bytes = format!("{SUM}{sum}{SUM_END}{fields}").into_bytes();
+        let mut bytes = format!("{CHECKSUM_PREFIX}{sum}{CHECKSUM_SUFFIX}{fields}").into_bytes();
         let length = std::mem::take(&mut self.length);
-        bytes.resize(bytes.len().next_multiple_of(STEP).max(length), b' ');
+        bytes.resize(
+            bytes.len().next_multiple_of(PADDING_BLOCK).max(length),
+            b' ',
+        );
         for path in &self.paths {
             if bytes.len() == length && path.exists() {
                 overwrite(path, &bytes).map_err(at("write", path))?
@@ -101,8 +104,8 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
 fn verify_checksum(bytes: &[u8]) -> io::Result<()> {
     let text = str::from_utf8(bytes).map_err(io::Error::other)?.trim_end();
     let fits = |(sum, fields): (&str, &str)| Digest::of(fields.as_bytes()).to_string() == sum;
-    match text.strip_prefix(SUM) {
-        Some(rest) if !rest.split_once(SUM_END).is_some_and(fits) => {
+    match text.strip_prefix(CHECKSUM_PREFIX) {
+        Some(rest) if !rest.split_once(CHECKSUM_SUFFIX).is_some_and(fits) => {
             Err(io::Error::other("checksum mismatch"))
         }
         _ => Ok(()),
@@ -127,15 +130,15 @@ mod tests {
     }
 
     #[test]
-    fn whichever_sectors_of_a_write_arrive_it_is_the_old_or_the_new() {
+    fn torn_write_reads_as_the_old_or_new_value() {
         let directory = tempfile::tempdir().unwrap();
-        let mut file = Mirrored::new(directory.path().join("note"));
+        let mut file = MirroredFile::new(directory.path().join("note"));
         let [old, new] = ["a", "b"].map(|letter| {
             file.write(&note(letter, 1_900)).unwrap();
             fs::read(&file.paths[1]).unwrap()
         });
         for arrived in 0..15 {
-            let torn: Vec<u8> = (0..STEP)
+            let torn: Vec<u8> = (0..PADDING_BLOCK)
                 .map(|at| [old[at], new[at]][arrived >> (at / 512) & 1])
                 .collect();
             for (first, mirror, letter) in [(&torn, &old, "a"), (&new, &torn, "b")] {
@@ -153,20 +156,20 @@ mod tests {
     #[test]
     fn a_newer_format_is_not_replaced_by_the_older_mirror() {
         let directory = tempfile::tempdir().unwrap();
-        let mut file = Mirrored::new(directory.path().join("note"));
+        let mut file = MirroredFile::new(directory.path().join("note"));
         file.write(&note("a", 1)).unwrap();
         fs::write(file.path(), r#"{"text":"b","format":99}"#).unwrap();
         assert!(json_file::is_too_new(&file.read::<Note>().unwrap_err()));
     }
 
     #[test]
-    fn no_flipped_bit_changes_what_is_read() {
+    fn bit_flip_falls_back_to_the_mirror() {
         let directory = tempfile::tempdir().unwrap();
-        let mut file = Mirrored::new(directory.path().join("note"));
+        let mut file = MirroredFile::new(directory.path().join("note"));
         file.write(&note("1", 9)).unwrap();
-        let whole = fs::read(file.path()).unwrap();
+        let intact = fs::read(file.path()).unwrap();
         for bit in 0..120 * 8 {
-            let mut bytes = whole.clone();
+            let mut bytes = intact.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             fs::write(file.path(), bytes).unwrap();
             assert_eq!(file.read().unwrap(), Some(note("1", 9)), "{bit}");
@@ -174,10 +177,10 @@ mod tests {
     }
 
     #[test]
-    fn it_grows_and_shrinks_and_stays_plain_json_for_older_builds() {
+    fn stays_plain_json_at_any_size() {
         let directory = tempfile::tempdir().unwrap();
-        let mut file = Mirrored::new(directory.path().join("note"));
-        for times in [1, 2, 3 * STEP, 3] {
+        let mut file = MirroredFile::new(directory.path().join("note"));
+        for times in [1, 2, 3 * PADDING_BLOCK, 3] {
             file.write(&note("a", times)).unwrap();
             let plain = serde_json::from_slice(&fs::read(file.path()).unwrap()).ok();
             assert_eq!(plain, Some(note("a", times)));

@@ -12,67 +12,67 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::lock::ExecutorLock;
-use super::session::{ResourceLimits, end_group, own_session, spawn};
+use super::session::{ResourceLimits, kill_group, set_new_session, spawn};
 
 /// How many characters of the last output line an error includes.
-const SAID_MAX: usize = 200;
+const LAST_LINE_MAX_CHARS: usize = 200;
 /// How many bytes from the end of the output are searched for the last line.
-const TAIL: u64 = 4 << 10;
+const TAIL_BYTES: u64 = 4 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The program produced no exit status, because it could not be started or timed out.
     #[error("{program} {why}")]
-    NotRun { program: String, why: String },
+    NoResult { program: String, why: String },
     /// The program exited unsuccessfully.
-    #[error("{program} failed ({status}){said}")]
-    Refused {
+    #[error("{program} failed ({status}){output}")]
+    Failed {
         program: String,
         status: String,
-        said: String,
+        output: String,
     },
 }
 
 /// Runs a command with `input` on its standard input and `node` in the variable `NODE`. Succeeds if
 /// it exits with 0.
-pub async fn run(words: &[String], node: &str, input: &str, within: Duration) -> Result<(), Error> {
-    run_with(words, &[("NODE", node)], input, None, within).await
+pub async fn run(argv: &[String], node: &str, input: &str, within: Duration) -> Result<(), Error> {
+    run_with(argv, &[("NODE", node)], input, None, within).await
 }
 
 /// Runs a command that shares the executor lock, so that two instances never overlap. If this
 /// daemon dies, the next one kills the command before it acts.
-pub async fn run_holding(
+pub async fn run_locked(
     lock: &ExecutorLock,
-    words: &[String],
+    argv: &[String],
     variables: &[(&str, &str)],
     within: Duration,
 ) -> Result<(), Error> {
-    let ran = run_with(words, variables, "", Some(lock), within).await;
+    let ran = run_with(argv, variables, "", Some(lock), within).await;
     // A stale record of a process that has exited is harmless.
-    let _ = lock.note_acting(None).await;
+    let _ = lock.record_child(None).await;
     ran
 }
 
 async fn run_with(
-    words: &[String],
+    argv: &[String],
     variables: &[(&str, &str)],
     input: &str,
     lock: Option<&ExecutorLock>,
     within: Duration,
 ) -> Result<(), Error> {
-    let Some((program, arguments)) = words.split_first() else {
+    let Some((program, arguments)) = argv.split_first() else {
         return Ok(());
     };
-    let failed = |why: String| Error::NotRun {
+    let failed = |why: String| Error::NoResult {
         program: program.clone(),
         why,
     };
     // Output goes to a file, because a background process that the program leaves behind would hold
     // a pipe open. If no file can be created, as on a full disk, the output is discarded.
-    let nowhere = |_| File::options().read(true).write(true).open("/dev/null");
-    let said = tempfile::tempfile().or_else(nowhere);
-    let said = said.and_then(|said| Ok((said.try_clone()?, said.try_clone()?, said)));
-    let (stdout, stderr, mut said) = said.map_err(|error| failed(error.to_string()))?;
+    let dev_null = |_| File::options().read(true).write(true).open("/dev/null");
+    let output = tempfile::tempfile().or_else(dev_null);
+    let output = output.and_then(|output| Ok((output.try_clone()?, output.try_clone()?, output)));
+    let (stdout, stderr, mut output) = output.map_err(|error| failed(error.to_string()))?;
     let stdin = lock.map_or_else(|| Ok(Stdio::piped()), ExecutorLock::for_child);
     let mut command = Command::new(program);
     command
@@ -82,53 +82,54 @@ async fn run_with(
         .stdout(stdout)
         .stderr(stderr)
         .kill_on_drop(true);
-    own_session(&mut command, ResourceLimits::default(), None);
+    set_new_session(&mut command, ResourceLimits::default(), None);
     let mut child = spawn(&mut command)
         .await
         .map_err(|error| failed(format!("failed to start: {error}")))?;
     let leader = child.id();
     if let Some(lock) = lock
-        && let Err(error) = lock.note_acting(leader).await
+        && let Err(error) = lock.record_child(leader).await
     {
-        let _ = leader.map(end_group);
+        let _ = leader.map(kill_group);
         return Err(failed(error.to_string()));
     }
-    let ended = async {
+    let wait = async {
         if let Some(mut pipe) = child.stdin.take() {
             // A program may succeed without reading its input.
             let _ = pipe.write_all(input.as_bytes()).await;
         }
         child.wait().await
     };
-    let status = match timeout(within, ended).await {
+    let status = match timeout(within, wait).await {
         Ok(status) => status.map_err(|error| failed(error.to_string()))?,
         Err(_) => {
             // Kill its descendants as well.
-            let _ = leader.map(end_group);
+            let _ = leader.map(kill_group);
             return Err(failed(format!("timed out after {within:?}")));
         }
     };
     if status.success() {
         Ok(())
     } else {
-        Err(Error::Refused {
+        Err(Error::Failed {
             program: program.clone(),
             status: status.to_string(),
-            said: last_line(&mut said).map_or_else(String::new, |line| format!(": {line}")),
+            output: last_line(&mut output).map_or_else(String::new, |line| format!(": {line}")),
         })
     }
 }
 
-fn last_line(said: &mut File) -> Option<String> {
-    let length = said.metadata().ok()?.len();
-    said.seek(SeekFrom::Start(length.saturating_sub(TAIL)))
+fn last_line(output: &mut File) -> Option<String> {
+    let length = output.metadata().ok()?.len();
+    output
+        .seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))
         .ok()?;
     let mut tail = Vec::new();
-    said.take(TAIL).read_to_end(&mut tail).ok()?;
+    output.take(TAIL_BYTES).read_to_end(&mut tail).ok()?;
     let text = String::from_utf8_lossy(&tail);
     let line = text.lines().rev().map(str::trim);
     let line = line.into_iter().find(|line| !line.is_empty())?;
-    Some(line.chars().take(SAID_MAX).collect())
+    Some(line.chars().take(LAST_LINE_MAX_CHARS).collect())
 }
 
 #[cfg(test)]
@@ -136,12 +137,12 @@ mod tests {
     use super::*;
 
     async fn ran(script: &str, within: Duration) -> Result<(), Error> {
-        let words = ["/bin/sh", "-c", script].map(str::to_owned);
-        run(&words, "n1", "a message", within).await
+        let argv = ["/bin/sh", "-c", script].map(str::to_owned);
+        run(&argv, "n1", "a message", within).await
     }
 
     #[tokio::test]
-    async fn its_status_is_the_answer_and_its_last_line_the_reason() {
+    async fn reports_exit_status_and_last_output_line() {
         let long = Duration::from_secs(5);
         let reads = "read line; test \"$line $NODE\" = 'a message n1'";
         assert_eq!(ran(reads, long).await, Ok(()));
@@ -154,8 +155,8 @@ mod tests {
             "a background process must not delay the result"
         );
         let late = ran("sleep 60 | cat", Duration::from_millis(200)).await;
-        assert!(matches!(late, Err(Error::NotRun { .. })), "{late:?}");
+        assert!(matches!(late, Err(Error::NoResult { .. })), "{late:?}");
         let absent = run(&["/no/such".to_owned()], "", "", long).await;
-        assert!(matches!(absent, Err(Error::NotRun { .. })), "{absent:?}");
+        assert!(matches!(absent, Err(Error::NoResult { .. })), "{absent:?}");
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aegis_updates_core::base::duration::{Millis, told};
+use aegis_updates_core::base::duration::{Millis, format_duration};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
@@ -13,9 +13,9 @@ use super::boot;
 
 /// How long a load balancer may go without polling. They poll every few seconds, but may be
 /// restarted.
-const ASKED_WITHIN: Millis = Millis::seconds(60);
+const POLL_TIMEOUT: Millis = Millis::seconds(60);
 /// Limits concurrent connections. Each poll is brief, so load balancers never need more.
-const ANSWERS_AT_ONCE: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
@@ -33,13 +33,13 @@ pub struct Readiness {
 
 /// A shared handle to the node's readiness.
 #[derive(Debug, Clone)]
-pub struct Switch {
-    now: Arc<watch::Sender<Readiness>>,
+pub struct ReadinessSwitch {
+    current: Arc<watch::Sender<Readiness>>,
     /// The time of the last agent check on the boot-time clock, or 0 if there has been none.
-    asked_ms: Arc<AtomicU64>,
+    last_poll_ms: Arc<AtomicU64>,
 }
 
-impl Switch {
+impl ReadinessSwitch {
     /// A restarted daemon passes the state from its ledger, so that the restart does not affect
     /// traffic.
     pub fn new(state: State, reason: &str) -> Self {
@@ -48,42 +48,42 @@ impl Switch {
             reason: reason.to_owned(),
         });
         Self {
-            now: Arc::new(now),
-            asked_ms: Arc::default(),
+            current: Arc::new(now),
+            last_poll_ms: Arc::default(),
         }
     }
 
     /// Returns a warning if a load balancer used to poll the agent-check port and has stopped. It
     /// would miss a drain and send clients to a database that is restarting.
-    pub fn forgotten(&self) -> Option<String> {
-        let asked_ms = self.asked_ms.load(Ordering::Relaxed);
-        let ago_ms = boot::now_ms().saturating_sub(asked_ms);
-        (asked_ms > 0 && ago_ms > ASKED_WITHIN.0).then(|| {
+    pub fn stale_poll_warning(&self) -> Option<String> {
+        let last_poll_ms = self.last_poll_ms.load(Ordering::Relaxed);
+        let ago_ms = boot::now_ms().saturating_sub(last_poll_ms);
+        (last_poll_ms > 0 && ago_ms > POLL_TIMEOUT.0).then(|| {
             format!(
                 "the load balancer has stopped polling the agent-check port (last poll {} ago); check for a firewall. \
                  If this is intended, restart the daemon",
-                told(ago_ms)
+                format_duration(ago_ms)
             )
         })
     }
 
     pub fn set(&self, state: State, reason: &str) {
-        self.now.send_replace(Readiness {
+        self.current.send_replace(Readiness {
             state,
             reason: reason.to_owned(),
         });
     }
 
-    pub fn now(&self) -> Readiness {
-        self.now.borrow().clone()
+    pub fn current(&self) -> Readiness {
+        self.current.borrow().clone()
     }
 
     /// Returns the one-line response of HAProxy's agent-check protocol.
     ///
     /// It sets the server's weight, because `ready` and `drain` would override a state that an
     /// operator set manually in HAProxy.
-    pub fn agent_check_answer(&self) -> &'static str {
-        match self.now.borrow().state {
+    pub fn agent_check_response(&self) -> &'static str {
+        match self.current.borrow().state {
             State::Ready => "up 100%\n",
             State::Drained => "up 0%\n",
         }
@@ -91,19 +91,19 @@ impl Switch {
 }
 
 /// Serves agent checks until the future is dropped.
-pub async fn serve_agent_check(listener: TcpListener, switch: Switch) {
-    let places = Arc::new(Semaphore::new(ANSWERS_AT_ONCE));
+pub async fn serve_agent_check(listener: TcpListener, switch: ReadinessSwitch) {
+    let semaphore = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&semaphore).acquire_owned().await else {
             return;
         };
         match listener.accept().await {
             Ok((stream, _)) => {
-                switch.asked_ms.store(boot::now_ms(), Ordering::Relaxed);
-                let answer = switch.agent_check_answer();
+                switch.last_poll_ms.store(boot::now_ms(), Ordering::Relaxed);
+                let response = switch.agent_check_response();
                 tokio::spawn(async move {
-                    say(stream, answer).await;
-                    drop(place);
+                    write_response(stream, response).await;
+                    drop(permit);
                 });
             }
             Err(error) => {
@@ -116,14 +116,14 @@ pub async fn serve_agent_check(listener: TcpListener, switch: Switch) {
     }
 }
 
-async fn say(mut stream: TcpStream, answer: &'static str) {
-    const PATIENCE: std::time::Duration = std::time::Duration::from_secs(2);
-    let told = async {
-        stream.write_all(answer.as_bytes()).await?;
+async fn write_response(mut stream: TcpStream, response: &'static str) {
+    const WRITE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+    let write = async {
+        stream.write_all(response.as_bytes()).await?;
         stream.shutdown().await
     };
     // A load balancer that disconnects early will poll again soon.
-    let _ = tokio::time::timeout(PATIENCE, told).await;
+    let _ = tokio::time::timeout(WRITE_TIMEOUT, write).await;
 }
 
 #[cfg(test)]
@@ -132,7 +132,7 @@ mod tests {
 
     use super::*;
 
-    async fn ask(address: std::net::SocketAddr) -> String {
+    async fn poll(address: std::net::SocketAddr) -> String {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).await.unwrap();
@@ -141,15 +141,15 @@ mod tests {
 
     /// The response must not override a maintenance state that an operator set in HAProxy.
     #[tokio::test]
-    async fn maintenance_by_hand_the_answer_follows_the_switch_and_keeps_the_reason_to_itself() {
-        let switch = Switch::new(State::Ready, "healthy");
+    async fn agent_check_reports_only_the_weight() {
+        let switch = ReadinessSwitch::new(State::Ready, "healthy");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let server = tokio::spawn(serve_agent_check(listener, switch.clone()));
-        assert_eq!(ask(address).await, "up 100%\n");
+        assert_eq!(poll(address).await, "up 100%\n");
         switch.set(State::Drained, "n1 is being updated to 1.1.0");
-        assert_eq!(ask(address).await, "up 0%\n");
-        assert!(switch.now().reason.contains("1.1.0"));
+        assert_eq!(poll(address).await, "up 0%\n");
+        assert!(switch.current().reason.contains("1.1.0"));
         server.abort();
     }
 }

@@ -60,7 +60,7 @@ impl ResourceLimits {
 /// The process gets its own process group and no terminal, so signals meant for its parent do not
 /// reach it. Without `owner`, it runs as the parent's user.
 #[allow(unsafe_code)] // The standard library has no other way to act between fork and exec.
-pub fn own_session(command: &mut Command, limits: ResourceLimits, owner: Option<&Owner>) {
+pub fn set_new_session(command: &mut Command, limits: ResourceLimits, owner: Option<&Owner>) {
     let limits = limits.pairs();
     let owner = owner.map(|owner| {
         let groups: Vec<Gid> = owner.groups.iter().copied().map(Gid::from_raw).collect();
@@ -76,7 +76,7 @@ pub fn own_session(command: &mut Command, limits: ResourceLimits, owner: Option<
         command.pre_exec(move || {
             rustix::process::setsid()?;
             for (resource, limit) in limits {
-                bound(resource, limit)?;
+                apply_limit(resource, limit)?;
             }
             if let Some((groups, group, user)) = &owner {
                 set_thread_groups(groups)?;
@@ -93,17 +93,17 @@ pub fn own_session(command: &mut Command, limits: ResourceLimits, owner: Option<
 /// Open files are a special case. The default soft limit is low for the sake of programs that
 /// iterate over all descriptors, but a server needs as many as it can get. If no limit is given, or
 /// the given one cannot be set, the hard limit is used.
-fn bound(resource: Resource, limit: Option<u64>) -> Result<(), rustix::io::Errno> {
+fn apply_limit(resource: Resource, limit: Option<u64>) -> Result<(), rustix::io::Errno> {
     let both = |limit| Rlimit {
         current: limit,
         maximum: limit,
     };
     match (resource, limit) {
         (Resource::Nofile, limit) => {
-            let most = getrlimit(resource).maximum;
+            let hard_limit = getrlimit(resource).maximum;
             match limit.map(|limit| setrlimit(resource, both(Some(limit)))) {
                 Some(Ok(())) => Ok(()),
-                Some(Err(_)) | None => setrlimit(resource, both(most)),
+                Some(Err(_)) | None => setrlimit(resource, both(hard_limit)),
             }
         }
         (_, None) => Ok(()),
@@ -130,7 +130,7 @@ pub async fn spawn(command: &mut Command) -> io::Result<Child> {
 }
 
 /// Kills every process in the group whose ID is `leader`. Succeeds if the group no longer exists.
-pub fn end_group(leader: u32) -> io::Result<()> {
+pub fn kill_group(leader: u32) -> io::Result<()> {
     match i32::try_from(leader).ok().and_then(Pid::from_raw) {
         // Killing group 1 is `kill(-1)`, which would signal every process on the machine.
         Some(pid) if !pid.is_init() => match rustix::process::kill_process_group(pid, Signal::KILL)
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_program_leads_its_own_session_and_has_its_limits() {
+    async fn child_gets_a_new_session_and_limits() {
         let mut command = Command::new("/bin/sh");
         command
             .args(["-c", "ulimit -n; cut -d' ' -f6 /proc/$$/stat; echo $$"])
@@ -161,7 +161,7 @@ mod tests {
             open_files: Some(33),
             ..ResourceLimits::default()
         };
-        own_session(&mut command, limits, None);
+        set_new_session(&mut command, limits, None);
         let child = spawn(&mut command).await.unwrap();
         let output = child.wait_with_output().await.unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
@@ -171,12 +171,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ending_a_group_ends_grandchildren_too() {
+    async fn kill_group_kills_grandchildren() {
         let mut command = Command::new("/bin/sh");
         command
             .args(["-c", "sleep 600 & echo $!; wait"])
             .stdout(Stdio::piped());
-        own_session(&mut command, ResourceLimits::default(), None);
+        set_new_session(&mut command, ResourceLimits::default(), None);
         let mut child = spawn(&mut command).await.unwrap();
         let leader = child.id().unwrap();
         let mut line = String::new();
@@ -184,7 +184,7 @@ mod tests {
         tokio::io::AsyncBufReadExt::read_line(&mut stdout, &mut line)
             .await
             .unwrap();
-        end_group(leader).unwrap();
+        kill_group(leader).unwrap();
         child.wait().await.unwrap();
         // The grandchild also holds the pipe, so end of file shows that it has exited.
         let mut rest = String::new();
@@ -193,7 +193,7 @@ mod tests {
             .await
             .unwrap()
             .unwrap();
-        end_group(leader).unwrap();
-        assert!(end_group(1).is_err() && end_group(0).is_err());
+        kill_group(leader).unwrap();
+        assert!(kill_group(1).is_err() && kill_group(0).is_err());
     }
 }

@@ -14,17 +14,17 @@ use rustls::{
 
 /// Which server certificates a client trusts.
 #[derive(Debug, Clone)]
-pub enum Trust {
+pub enum TlsTrust {
     /// The system's certificate authorities. Building the client fails on a host that has none.
     System,
-    Named(Named),
+    Custom(TrustedCertificates),
     /// No certificates, so the client can only use plain HTTP.
-    Nobody,
+    NoCertificates,
 }
 
 /// Trusted certificates loaded from a PEM file.
 #[derive(Debug, Clone)]
-pub struct Named(Arc<Pinned>);
+pub struct TrustedCertificates(Arc<PinnedVerifier>);
 
 /// Accepts a server certificate that is either one of the configured certificates or signed by one.
 ///
@@ -32,7 +32,7 @@ pub struct Named(Arc<Pinned>);
 /// -x509`. Chain validation rejects those, although the operator configured precisely that
 /// certificate.
 #[derive(Debug)]
-struct Pinned {
+struct PinnedVerifier {
     certificates: Vec<CertificateDer<'static>>,
     chains: Option<Arc<WebPkiServerVerifier>>,
     /// The name to verify instead of the host in the URL.
@@ -40,19 +40,19 @@ struct Pinned {
     provider: Arc<CryptoProvider>,
 }
 
-impl Named {
+impl TrustedCertificates {
     /// Trusts the certificates in `pem` in addition to the system's authorities.
-    pub fn beside_system(pem: &[u8]) -> Result<Self, String> {
-        Self::among(rustls_native_certs::load_native_certs().certs, pem, None)
+    pub fn with_system_roots(pem: &[u8]) -> Result<Self, String> {
+        Self::with_roots(rustls_native_certs::load_native_certs().certs, pem, None)
     }
 
     /// Trusts only the certificates in `pem`. `name` is the name in the server's certificate, if it
     /// differs from the host in the URL.
-    pub fn read(pem: &[u8], name: Option<&str>) -> Result<Self, String> {
-        Self::among(Vec::new(), pem, name)
+    pub fn from_pem(pem: &[u8], name: Option<&str>) -> Result<Self, String> {
+        Self::with_roots(Vec::new(), pem, name)
     }
 
-    fn among(
+    fn with_roots(
         authorities: Vec<CertificateDer<'static>>,
         pem: &[u8],
         name: Option<&str>,
@@ -70,7 +70,7 @@ impl Named {
         let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone());
         let name = name.map(|name| ServerName::try_from(name.to_owned()));
         let name = name.transpose().map_err(|error| error.to_string())?;
-        Ok(Self(Arc::new(Pinned {
+        Ok(Self(Arc::new(PinnedVerifier {
             certificates,
             // Without a usable root certificate, only exact matches are accepted.
             chains: chains.build().ok(),
@@ -89,7 +89,7 @@ impl Named {
     }
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -138,14 +138,14 @@ impl ServerCertVerifier for Pinned {
 
 /// Returns a client builder that ignores proxy variables in the environment, because a
 /// general-purpose proxy must not see the database's responses.
-pub fn builder(trust: Trust) -> reqwest::ClientBuilder {
+pub fn builder(trust: TlsTrust) -> reqwest::ClientBuilder {
     // This fails only if a provider is already installed, which is fine.
     let _ = aws_lc_rs::default_provider().install_default();
     let builder = reqwest::Client::builder().no_proxy();
     match trust {
-        Trust::System => builder,
-        Trust::Nobody => builder.tls_certs_only([]),
-        Trust::Named(named) => match named.configuration() {
+        TlsTrust::System => builder,
+        TlsTrust::NoCertificates => builder.tls_certs_only([]),
+        TlsTrust::Custom(certificates) => match certificates.configuration() {
             Ok(configuration) => builder.tls_backend_preconfigured(configuration),
             // Not expected, because the provider supports the default TLS versions.
             Err(_) => builder.tls_certs_only([]),
@@ -155,10 +155,10 @@ pub fn builder(trust: Trust) -> reqwest::ClientBuilder {
 
 /// Returns the message of the innermost cause. reqwest's own message says only "error sending
 /// request".
-pub fn cause(error: &reqwest::Error) -> String {
+pub fn root_cause(error: &reqwest::Error) -> String {
     let mut at: &dyn std::error::Error = error;
-    while let Some(cause) = at.source() {
-        at = cause;
+    while let Some(root_cause) = at.source() {
+        at = root_cause;
     }
     at.to_string()
 }

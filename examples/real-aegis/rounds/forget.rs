@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use aegis_updates_testbed::error::Error;
 use aegis_updates_testbed::load::Acknowledged;
-use aegis_updates_testbed::wire::Link;
+use aegis_updates_testbed::wire::Connection;
 use http_body_util::Full;
 use hyper::Request;
 use tokio::task::JoinSet;
 
-const LIMIT: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// One key in this many is kept.
 const KEPT_EVERY: usize = 50;
 
 /// Deletes all but a sample of `written`, and returns the sample.
-pub async fn all_but_some(
+pub async fn keep_sample(
     written: Vec<Acknowledged>,
     databases: &BTreeMap<String, String>,
 ) -> Result<Vec<Acknowledged>, Error> {
@@ -33,7 +33,7 @@ pub async fn all_but_some(
             .partition(|(index, _)| index % KEPT_EVERY == 0);
         kept.extend(stay.into_iter().map(|(_, write)| write));
         let keys = go.into_iter().map(|(_, write)| write.key).collect();
-        nodes.spawn(forget(address.clone(), keys));
+        nodes.spawn(delete_keys(address.clone(), keys));
     }
     nodes
         .join_all()
@@ -43,19 +43,19 @@ pub async fn all_but_some(
     Ok(kept)
 }
 
-async fn forget(address: String, keys: Vec<String>) -> Result<(), Error> {
-    let failed = |why: &dyn std::fmt::Display| Error(format!("cannot delete a key: {why}"));
-    let link = Link::connect(&address, LIMIT).await;
-    let mut link = link.map_err(|why| failed(&why))?;
+async fn delete_keys(address: String, keys: Vec<String>) -> Result<(), Error> {
+    let failed = |error: &dyn std::fmt::Display| Error(format!("cannot delete a key: {error}"));
+    let link = Connection::connect(&address, TIMEOUT).await;
+    let mut link = link.map_err(|error| failed(&error))?;
     for key in keys {
         let request = Request::delete(format!("/api/v1/kv/keys/{key}"))
             .header("host", &address)
             .body(Full::default())
-            .map_err(|why| failed(&why))?;
-        let answer = link.exchange(request, LIMIT).await;
-        let answer = answer.map_err(|why| failed(&why))?;
-        if !answer.status().is_success() {
-            return Err(failed(&format!("{key}: {}", answer.status())));
+            .map_err(|error| failed(&error))?;
+        let response = link.send(request, TIMEOUT).await;
+        let response = response.map_err(|error| failed(&error))?;
+        if !response.status().is_success() {
+            return Err(failed(&format!("{key}: {}", response.status())));
         }
     }
     Ok(())

@@ -7,31 +7,33 @@ use std::time::Duration;
 
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_testbed::act::{self, Act};
+use aegis_updates_testbed::act::{self, ScenarioResult};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::error::Error;
 use aegis_updates_testbed::haproxy::Haproxy;
-use aegis_updates_testbed::install::Install;
+use aegis_updates_testbed::install::InstallWatcher;
 use aegis_updates_testbed::journal::Record;
 use aegis_updates_testbed::releases::Release;
-use aegis_updates_testbed::rest::settled;
+use aegis_updates_testbed::rest::wait_until_settled;
 use aegis_updates_testbed::rules;
 use aegis_updates_testbed::sampler::Sampler;
-use aegis_updates_testbed::scene::{Order, Scene, Script};
-use aegis_updates_testbed::tape::{FORMAT, Fault, Header, Line, Plan, Rest, Tape, Traffic};
-use aegis_updates_testbed::verdict::judge;
+use aegis_updates_testbed::scene::{PlanAction, ScenarioRun, ScenarioSpec};
+use aegis_updates_testbed::tape::{
+    FORMAT, Fault, FinalState, Header, Plan, Trace, TraceEvent, Traffic,
+};
+use aegis_updates_testbed::verdict::check_all;
 use tokio::time::{Instant, sleep};
 
 use super::script::Kill;
 use crate::acts;
 
 /// How long to wait for a host to return to rotation, or for a new leader after a kill.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The time allowed for the cluster to settle. It exceeds the time that a `Scene` waits for its
 /// plan.
 const REST_WITHIN_MS: u64 = 250_000;
 /// How often the journal is polled for the step at which to kill the leader.
-const LAP: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// One request in this many is a write. The database rewrites its whole key file on every write, so
 /// more writes would only measure that.
 const WRITE_EVERY: u64 = 4;
@@ -41,50 +43,50 @@ const WRITE_EVERY: u64 = 4;
 pub struct Leg<'a> {
     /// Unique within the run.
     pub name: String,
-    pub order: Order,
+    pub order: PlanAction,
     pub to: &'a Release,
     pub kill: Option<Kill>,
 }
 
 #[derive(Debug)]
-pub struct Travelled {
+pub struct LegOutcome {
     pub plan: PlanId,
-    pub act: Act,
+    pub act: ScenarioResult,
     /// The leader whose daemon was killed, if any.
     pub killed: Option<String>,
     pub violations: Vec<String>,
 }
 
 /// Runs a leg, writes its trace file, and returns the outcome with any violations.
-pub async fn travel(cluster: &mut Cluster, leg: Leg<'_>) -> Result<Travelled, Error> {
+pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, Error> {
     let before = cluster.installed.clone();
     let clock = cluster.tools.clock;
     let paths = cluster.hosts.iter();
     let paths = paths.map(|host| (host.name.clone(), host.install_path()));
-    let install =
-        Install::start(paths.collect(), clock).map_err(Error::at("watch", "the install paths"))?;
-    let script = Script {
+    let install = InstallWatcher::start(paths.collect(), clock)
+        .map_err(Error::io("watch", "the install paths"))?;
+    let script = ScenarioSpec {
         name: leg.name.clone(),
         title: format!("{} → {}", before.version, leg.to.version),
-        order: leg.order,
+        action: leg.order,
         quiet: true,
         write_every: WRITE_EVERY,
     };
-    let front = Haproxy::start(cluster, crate::AGENT_EVERY)?;
-    let mut scene = Scene::begin_behind(Box::new(front), cluster, script).await?;
+    let balancer = Haproxy::start(cluster, crate::AGENT_CHECK_INTERVAL)?;
+    let mut scene = ScenarioRun::start_behind(Box::new(balancer), cluster, script).await?;
     let (plan, known) = (scene.plan, scene.journal.records.len());
     let sampler = Sampler::start(cluster.api.clone(), plan.to_string(), clock);
     let fault = match leg.kill {
-        Some(kill) => strike(cluster, &mut scene, kill).await?,
+        Some(kill) => kill_leader(cluster, &mut scene, kill).await?,
         None => None,
     };
-    let status = scene.until_ended(cluster).await?;
-    let (at_ms, ready) = settled(cluster, || scene.seen(), PATIENCE).await;
-    let view = cluster.api.get(&format!("/plans/{plan}"), PATIENCE).await?;
+    let status = scene.wait_for_plan(cluster).await?;
+    let (at_ms, ready) = wait_until_settled(cluster, || scene.observations(), TIMEOUT).await;
+    let view = cluster.api.get(&format!("/plans/{plan}"), TIMEOUT).await?;
     let mut lines = sampler.finish();
-    lines.push(Line::Plan(described(plan, leg.to)));
-    lines.extend(fault.clone().map(Line::Fault));
-    lines.push(Line::Rest(Rest {
+    lines.push(TraceEvent::Plan(describe_plan(plan, leg.to)));
+    lines.extend(fault.clone().map(TraceEvent::Fault));
+    lines.push(TraceEvent::FinalState(FinalState {
         at_ms,
         plan: plan.to_string(),
         status: status.clone(),
@@ -96,68 +98,69 @@ pub async fn travel(cluster: &mut Cluster, leg: Leg<'_>) -> Result<Travelled, Er
     let records = scene.journal.records.clone();
     let mut expected = acts::expected_roll(cluster, leg.to, &before);
     if leg.kill.is_some()
-        || leader_fell(
+        || leader_changed_early(
             records.get(known..).unwrap_or_default(),
             plan,
             cluster.hosts.len(),
         )
     {
-        expected.order = act::Order::NoneWhileLeading;
+        expected.order = act::UpdateOrder::NoneWhileLeading;
     }
     if status == "Completed" {
         cluster.installed = leg.to.clone();
     }
-    let act = scene.end(cluster, status, expected).await?;
-    let mut tape = Tape {
+    let act = scene.finish(cluster, status, expected).await?;
+    let mut trace = Trace {
         header: header(cluster, &before, &act),
-        lines,
+        events: lines,
     };
-    tape.add_facts(&records);
-    tape.add_seen(&act.seen);
-    tape.lines
-        .extend(install.finish().into_iter().map(Line::Path));
-    let traffic = Traffic::of(&act.load, &act.read_back);
-    tape.lines.push(Line::Traffic(traffic));
-    tape.write(&cluster.directory().join(format!("{}.jsonl", leg.name)))?;
-    Ok(Travelled {
+    trace.add_facts(&records);
+    trace.add_observations(&act.observations);
+    trace
+        .events
+        .extend(install.finish().into_iter().map(TraceEvent::Path));
+    let traffic = Traffic::summarize(&act.load, &act.read_back);
+    trace.events.push(TraceEvent::Traffic(traffic));
+    trace.write(&cluster.directory().join(format!("{}.jsonl", leg.name)))?;
+    Ok(LegOutcome {
         plan,
         killed: fault.and_then(|fault| fault.daemons.into_iter().next()),
-        violations: violations(&act, &tape),
+        violations: violations(&act, &trace),
         act,
     })
 }
 
 /// Collects violations from both the verdicts and the trace rules. They overlap, but check in
 /// different ways.
-fn violations(act: &Act, tape: &Tape) -> Vec<String> {
-    let bad = judge(act).into_iter().filter(|verdict| !verdict.ok);
+fn violations(act: &ScenarioResult, trace: &Trace) -> Vec<String> {
+    let bad = check_all(act).into_iter().filter(|verdict| !verdict.ok);
     // Ignore the verdict on the observer, because the trace rules allow for gaps between probes.
-    let bad = bad.filter(|verdict| verdict.what != "observer");
+    let bad = bad.filter(|verdict| verdict.name != "observer");
     let mut found: Vec<String> = bad
-        .map(|verdict| format!("{}: {}", verdict.what, verdict.why))
+        .map(|verdict| format!("{}: {}", verdict.name, verdict.detail))
         .collect();
-    found.extend(rules::violations(tape));
+    found.extend(rules::violations(trace));
     found
 }
 
 /// Returns true if a new term began before it was the turn of the leader's node. A busy machine can
 /// cause spontaneous elections, and the node order follows the current leader.
-fn leader_fell(records: &[Record], plan: PlanId, nodes: usize) -> bool {
+fn leader_changed_early(records: &[Record], plan: PlanId, nodes: usize) -> bool {
     let done = |record: &&Record| matches!(&record.fact, Fact::NodeStatus { plan: of, to, .. } if *of == plan && to == "Updated");
     let last_due = records.iter().filter(done).nth(nodes.saturating_sub(2));
     let opened = |record: &&Record| matches!(record.fact, Fact::TermOpened { .. });
-    let first_opened = records.iter().find(opened).map(|record| record.place);
-    first_opened.is_some_and(|opened| last_due.is_none_or(|due| opened < due.place))
+    let first_opened = records.iter().find(opened).map(|record| record.position);
+    first_opened.is_some_and(|opened| last_due.is_none_or(|due| opened < due.position))
 }
 
 /// Waits for the step in `kill`, then kills and restarts the current leader's daemon. Returns
 /// `None` if the plan ends or the wait times out first.
-async fn strike(
+async fn kill_leader(
     cluster: &mut Cluster,
-    scene: &mut Scene,
+    scene: &mut ScenarioRun,
     kill: Kill,
 ) -> Result<Option<Fault>, Error> {
-    let end = Instant::now() + 2 * PATIENCE;
+    let end = Instant::now() + 2 * TIMEOUT;
     loop {
         let facts = scene.follow().await?;
         let entered = facts.iter().filter(|fact| fact.step == kill.step.name());
@@ -167,13 +170,13 @@ async fn strike(
         if scene.has_ended() || Instant::now() >= end {
             return Ok(None);
         }
-        sleep(LAP).await;
+        sleep(POLL_INTERVAL).await;
     }
     let leader = scene.journal.leader().map(ToString::to_string);
     let leader = leader.ok_or_else(|| Error("the journal names no leader".to_owned()))?;
     let from_ms = cluster.tools.clock.now_ms();
     cluster.host_mut(&leader)?.kill().await?;
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while kill.after_successor
         && scene
             .journal
@@ -186,10 +189,10 @@ async fn strike(
             )));
         }
         scene.follow().await?;
-        sleep(LAP).await;
+        sleep(POLL_INTERVAL).await;
     }
     cluster.start_daemon(&leader)?;
-    cluster.answers(&leader).await?;
+    cluster.wait_for_api(&leader).await?;
     Ok(Some(Fault {
         kind: "kill_daemon".to_owned(),
         from_ms,
@@ -200,7 +203,7 @@ async fn strike(
     }))
 }
 
-fn described(plan: PlanId, release: &Release) -> Plan {
+fn describe_plan(plan: PlanId, release: &Release) -> Plan {
     Plan {
         id: plan.to_string(),
         sha256: release.sha256.clone(),
@@ -210,7 +213,7 @@ fn described(plan: PlanId, release: &Release) -> Plan {
     }
 }
 
-fn header(cluster: &Cluster, before: &Release, act: &Act) -> Header {
+fn header(cluster: &Cluster, before: &Release, act: &ScenarioResult) -> Header {
     Header {
         format: FORMAT,
         cluster: "three daemons beside aegis-server, behind HAProxy".to_owned(),

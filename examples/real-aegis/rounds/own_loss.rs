@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::error::Error;
-use aegis_updates_testbed::live::say;
+use aegis_updates_testbed::live::print_line;
 use aegis_updates_testbed::load::Acknowledged;
 use aegis_updates_testbed::observer::Observer;
-use aegis_updates_testbed::process::Life;
+use aegis_updates_testbed::process::ProcessInstance;
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::record::Health;
 use aegis_updates_testbed::wait::wait_for;
-use aegis_updates_testbed::wire::Link;
+use aegis_updates_testbed::wire::Connection;
 use http_body_util::Full;
 use hyper::Request;
 use hyper::body::Bytes;
@@ -23,8 +23,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const LIMIT: Duration = Duration::from_secs(5);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CLIENTS: u32 = 4;
 const WRITE_EVERY: Duration = Duration::from_millis(20);
 const WRITE_FOR: Duration = Duration::from_secs(3);
@@ -32,65 +32,73 @@ const TRIES: u32 = 5;
 
 pub async fn measure(cluster: &Cluster) -> Result<(), Error> {
     let name = cluster.names().remove(0);
-    let observed = cluster.hosts.iter().map(|host| host.observed()).collect();
+    let observed = cluster
+        .hosts
+        .iter()
+        .map(|host| host.observer_target())
+        .collect();
     let observer = Observer::start(observed, cluster.tools.clock)
-        .map_err(Error::at("start", "the observer"))?;
-    for (signal, word) in [(Signal::TERM, "SIGTERM"), (Signal::KILL, "SIGKILL")] {
+        .map_err(Error::io("start", "the observer"))?;
+    for (signal, signal_name) in [(Signal::TERM, "SIGTERM"), (Signal::KILL, "SIGKILL")] {
         let (mut written, mut lost, mut stops) = (0, 0, 0);
         for _ in 0..TRIES {
-            let life = healthy(&observer, &name, None).await?;
-            let acknowledged = written_until_stopped(cluster, &name, signal, life).await?;
-            healthy(&observer, &name, Some(life)).await?;
+            let process = wait_until_healthy(&observer, &name, None).await?;
+            let acknowledged = write_and_stop(cluster, &name, signal, process).await?;
+            wait_until_healthy(&observer, &name, Some(process)).await?;
             let back = read_back(&acknowledged, &cluster.databases()).await;
             written += back.checked;
             lost += back.lost.len();
             stops += usize::from(!back.lost.is_empty());
         }
-        say(&format!(
-            "baseline, {word} without a drain while {CLIENTS} clients write: {lost} of {written} acknowledged writes lost, in {stops} of {TRIES} stops"
+        print_line(&format!(
+            "baseline, {signal_name} without a drain while {CLIENTS} clients write: {lost} of {written} acknowledged writes lost, in {stops} of {TRIES} stops"
         ));
     }
     Ok(())
 }
 
 /// Waits until the node has a healthy process other than `before`, and returns its identity.
-async fn healthy(observer: &Observer, name: &str, before: Option<Life>) -> Result<Life, Error> {
+async fn wait_until_healthy(
+    observer: &Observer,
+    name: &str,
+    before: Option<ProcessInstance>,
+) -> Result<ProcessInstance, Error> {
     let what = format!("{name} is healthy");
-    wait_for(PATIENCE, &what, async || {
-        let record = observer.record();
-        let life = record.running(name)?.life;
+    wait_for(HEALTHY_TIMEOUT, &what, async || {
+        let record = observer.observations();
+        let process = record.running(name)?.instance;
         let health = record.health_at(name, u64::MAX);
-        let well = matches!(health, Some(Health::Healthy { .. })) && Some(life) != before;
-        well.then_some(life)
+        let is_ready = matches!(health, Some(Health::Healthy { .. })) && Some(process) != before;
+        is_ready.then_some(process)
     })
     .await
 }
 
 /// Signals the database while clients write to it directly. The clients continue until it exits.
 /// Returns the acknowledged writes.
-async fn written_until_stopped(
+async fn write_and_stop(
     cluster: &Cluster,
     name: &str,
     signal: Signal,
-    life: Life,
+    process: ProcessInstance,
 ) -> Result<Vec<Acknowledged>, Error> {
     let address = cluster.host(name)?.ports.database.address();
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
-        let prefix = format!("own-{}-{client}", life.pid);
-        clients.spawn(write_on(address.clone(), name.to_owned(), prefix));
+        let prefix = format!("own-{}-{client}", process.pid);
+        clients.spawn(write_until_error(address.clone(), name.to_owned(), prefix));
     }
     tokio::time::sleep(WRITE_FOR).await;
-    let pid = i32::try_from(life.pid).ok().and_then(Pid::from_raw);
-    let pid = pid.ok_or_else(|| Error(format!("{} is not a valid PID", life.pid)))?;
-    kill_process(pid, signal).map_err(|why| Error(format!("cannot stop {name}: {why}")))?;
+    let pid = i32::try_from(process.pid).ok().and_then(Pid::from_raw);
+    let pid = pid.ok_or_else(|| Error(format!("{} is not a valid PID", process.pid)))?;
+    kill_process(pid, signal).map_err(|error| Error(format!("cannot stop {name}: {error}")))?;
     Ok(clients.join_all().await.into_iter().flatten().collect())
 }
 
 /// Writes keys until the connection fails, and returns the acknowledged writes.
-async fn write_on(address: String, name: String, prefix: String) -> Vec<Acknowledged> {
+async fn write_until_error(address: String, name: String, prefix: String) -> Vec<Acknowledged> {
     let mut written = Vec::new();
-    let Ok(mut link) = Link::connect(&address, LIMIT).await else {
+    let Ok(mut link) = Connection::connect(&address, REQUEST_TIMEOUT).await else {
         return written;
     };
     let mut ticks = tokio::time::interval(WRITE_EVERY);
@@ -103,8 +111,8 @@ async fn write_on(address: String, name: String, prefix: String) -> Vec<Acknowle
             .header("content-type", "application/json")
             .body(Full::new(Bytes::from(body)));
         let Ok(request) = request else { break };
-        match link.exchange(request, LIMIT).await {
-            Ok(answer) if answer.status().is_success() => written.push(Acknowledged {
+        match link.send(request, REQUEST_TIMEOUT).await {
+            Ok(response) if response.status().is_success() => written.push(Acknowledged {
                 backend: name.clone(),
                 value: key.clone(),
                 key,

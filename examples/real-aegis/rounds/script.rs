@@ -7,11 +7,11 @@ use aegis_updates_core::plans::progress::Step;
 
 /// How a round returns to the old version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Back {
+pub enum ReturnMethod {
     /// Roll back the completed plan, using the previous binaries on the hosts.
     Rollback,
     /// Run a new plan for the old release.
-    Forward,
+    NewPlan,
 }
 
 /// When to kill the leader's daemon: as a node enters `step`.
@@ -29,45 +29,45 @@ pub struct Kill {
 #[derive(Debug, Clone, Copy)]
 pub struct Script {
     pub number: usize,
-    pub back: Back,
+    pub back: ReturnMethod,
     pub kill: Option<Kill>,
 }
 
 impl Script {
     /// Returns the script for a round. Odd rounds have a kill, and 18 consecutive rounds cover each
     /// step once.
-    pub fn of(number: usize) -> Self {
-        let turn = number / 2;
-        let kill = Step::OF_ROLL
-            .get(turn % Step::OF_ROLL.len())
+    pub fn for_round(number: usize) -> Self {
+        let pair = number / 2;
+        let kill = Step::UPDATE_STEPS
+            .get(pair % Step::UPDATE_STEPS.len())
             .map(|step| Kill {
                 // A rollback has no staging step.
-                on_rollback: !(turn / 2).is_multiple_of(2) && *step != Step::Staging,
+                on_rollback: !(pair / 2).is_multiple_of(2) && *step != Step::Staging,
                 step: *step,
                 // All nodes stage at the same time.
                 passed: match step {
                     Step::Staging => 0,
-                    _ => turn % 3,
+                    _ => pair % 3,
                 },
-                after_successor: (turn / 3).is_multiple_of(2),
+                after_successor: (pair / 3).is_multiple_of(2),
             });
         Self {
             number,
-            back: if turn.is_multiple_of(2) {
-                Back::Rollback
+            back: if pair.is_multiple_of(2) {
+                ReturnMethod::Rollback
             } else {
-                Back::Forward
+                ReturnMethod::NewPlan
             },
             kill: kill.filter(|_| number % 2 == 1),
         }
     }
 }
 
-impl fmt::Display for Back {
+impl fmt::Display for ReturnMethod {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Rollback => "by rollback",
-            Self::Forward => "by a new plan",
+            Self::NewPlan => "by a new plan",
         })
     }
 }

@@ -70,18 +70,18 @@ impl<T> Histogram<T> {
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats {
             samples: self.counts.iter().sum(),
-            p0_1: self.at(1),
-            p1: self.at(10),
-            p5: self.at(50),
-            p10: self.at(100),
-            p50: self.at(500),
-            p90: self.at(900),
-            p99: self.at(990),
-            p99_9: self.at(999),
+            p0_1: self.percentile(1),
+            p1: self.percentile(10),
+            p5: self.percentile(50),
+            p10: self.percentile(100),
+            p50: self.percentile(500),
+            p90: self.percentile(900),
+            p99: self.percentile(990),
+            p99_9: self.percentile(999),
         }
     }
 
-    fn at(&self, permille: u64) -> u64 {
+    fn percentile(&self, permille: u64) -> u64 {
         let samples: u64 = self.counts.iter().sum();
         let rank = (samples * permille).div_ceil(1_000).max(1);
         let mut below = 0;
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_known_to_a_power_of_two() {
+    fn percentiles_round_down_to_a_power_of_two() {
         let mut histogram = Histogram::<()>::new();
         assert_eq!(histogram.percentile_stats().p50, 0);
         (0..100).for_each(|value| histogram.record(value));

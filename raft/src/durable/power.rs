@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 /// Identifies a file across renames. The creation time distinguishes files that reuse an inode.
-type Id = (u64, Option<SystemTime>);
+type FileId = (u64, Option<SystemTime>);
 
 static SYNCED: Mutex<Synced> = Mutex::new(Synced {
     bytes: BTreeMap::new(),
@@ -20,8 +20,8 @@ static SYNCED: Mutex<Synced> = Mutex::new(Synced {
 
 /// The length of each file and the entries of each directory, as of their last sync.
 struct Synced {
-    bytes: BTreeMap<Id, u64>,
-    names: BTreeMap<PathBuf, BTreeMap<OsString, Id>>,
+    bytes: BTreeMap<FileId, u64>,
+    names: BTreeMap<PathBuf, BTreeMap<OsString, FileId>>,
 }
 
 pub(super) fn file_synced(file: &File) -> io::Result<()> {
@@ -38,16 +38,16 @@ pub(super) fn directory_synced(dir: &Path) -> io::Result<()> {
 
 /// Copies into `to` what would remain of `from` after a power loss now. Files removed since the
 /// last sync are not restored.
-pub(crate) fn cut(from: &Path, to: &Path) -> io::Result<()> {
-    let here = names(from)?;
+pub(crate) fn copy_after_power_loss(from: &Path, to: &Path) -> io::Result<()> {
+    let current_names = names(from)?;
     let synced = synced();
     for (name, file) in synced.names.get(from).into_iter().flatten() {
-        let Some((now, _)) = here.iter().find(|(_, other)| *other == file) else {
+        let Some((current_name, _)) = current_names.iter().find(|(_, other)| *other == file) else {
             continue;
         };
-        let mut bytes = fs::read(from.join(now))?;
-        let kept = synced.bytes.get(file).copied().unwrap_or(0);
-        bytes.truncate(usize::try_from(kept).unwrap_or(usize::MAX));
+        let mut bytes = fs::read(from.join(current_name))?;
+        let synced_len = synced.bytes.get(file).copied().unwrap_or(0);
+        bytes.truncate(usize::try_from(synced_len).unwrap_or(usize::MAX));
         fs::write(to.join(name), bytes)?;
     }
     Ok(())
@@ -57,7 +57,7 @@ fn synced() -> MutexGuard<'static, Synced> {
     SYNCED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn names(dir: &Path) -> io::Result<BTreeMap<OsString, Id>> {
+fn names(dir: &Path) -> io::Result<BTreeMap<OsString, FileId>> {
     let mut names = BTreeMap::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -70,6 +70,6 @@ fn names(dir: &Path) -> io::Result<BTreeMap<OsString, Id>> {
     Ok(names)
 }
 
-fn id(metadata: &Metadata) -> Id {
+fn id(metadata: &Metadata) -> FileId {
     (metadata.ino(), metadata.created().ok())
 }

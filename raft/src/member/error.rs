@@ -63,7 +63,7 @@ pub enum StartError {
 pub enum InitError {
     /// The store already contains a log.
     #[error("this member already has a Raft log; a cluster can be initialized only once")]
-    AlreadyFormed,
+    AlreadyInitialized,
     #[error("this member stopped after a fatal error: {0}")]
     Fatal(String),
 }
@@ -97,7 +97,7 @@ pub enum TransferError {
     TargetNotReady(String),
     /// The transfer started, but a member other than the target was elected.
     #[error("member {leader} became the leader instead, in term {term}")]
-    WentElsewhere { leader: u64, term: u64 },
+    OtherLeaderElected { leader: u64, term: u64 },
     #[error("the leadership transfer timed out; the cluster may have no leader for a few seconds")]
     TimedOut,
     #[error("this member stopped after a fatal error: {0}")]

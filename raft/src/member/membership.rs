@@ -57,7 +57,7 @@ impl Member {
 
     /// Demotes a voter to a learner.
     pub async fn demote(&self, id: u64, timeout: Duration) -> Result<(), MembershipError> {
-        self.check_leaves(id)?;
+        self.check_not_self(id)?;
         let view = self.view();
         if view.learners.contains(&id) && !view.membership_changing {
             return Ok(());
@@ -73,7 +73,7 @@ impl Member {
     /// Removes a member permanently. Its ID is never reused. The leader cannot remove itself and
     /// must transfer leadership first.
     pub async fn remove(&self, id: u64, timeout: Duration) -> Result<(), MembershipError> {
-        self.check_leaves(id)?;
+        self.check_not_self(id)?;
         let view = self.view();
         let gone = BTreeSet::from([id]);
         let change = match (view.voters.contains(&id), view.nodes.contains_key(&id)) {
@@ -105,16 +105,20 @@ impl Member {
     /// Completes a change that was left in joint consensus. The task that starts a change also
     /// proposes its second step, so the change stalls if that task crashes or times out. If
     /// `retain` is true, removed voters become learners.
-    pub async fn finish(&self, retain: bool, timeout: Duration) -> Result<(), MembershipError> {
+    pub async fn finish_membership_change(
+        &self,
+        retain: bool,
+        timeout: Duration,
+    ) -> Result<(), MembershipError> {
         let deadline = Instant::now() + timeout;
-        let Ok(_one) = self.0.changing.try_lock() else {
+        let Ok(_guard) = self.0.membership_lock.try_lock() else {
             return Err(MembershipError::InProgress);
         };
-        let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
-        self.commit(nothing, retain, deadline).await
+        let no_op = ChangeMembers::AddVoterIds(BTreeSet::new());
+        self.commit(no_op, retain, deadline).await
     }
 
-    fn check_leaves(&self, id: u64) -> Result<(), MembershipError> {
+    fn check_not_self(&self, id: u64) -> Result<(), MembershipError> {
         if id == self.0.id {
             return refused(
                 "the leader cannot demote or remove itself; transfer leadership first".to_owned(),
@@ -130,7 +134,7 @@ impl Member {
         timeout: Duration,
     ) -> Result<(), MembershipError> {
         let deadline = Instant::now() + timeout;
-        let Ok(_one) = self.0.changing.try_lock() else {
+        let Ok(_guard) = self.0.membership_lock.try_lock() else {
             return Err(MembershipError::InProgress);
         };
         let view = self.view();
@@ -153,7 +157,7 @@ impl Member {
         let index = match changed {
             Err(_) => return Err(MembershipError::Unknown),
             Ok(Ok(written)) => written.log_id.index,
-            Ok(Err(error)) => return Err(self.failed(error)),
+            Ok(Err(error)) => return Err(self.map_change_error(error)),
         };
         self.wait_committed(index, deadline).await
     }
@@ -183,7 +187,10 @@ impl Member {
         }
     }
 
-    fn failed(&self, error: RaftError<Types, ClientWriteError<Types>>) -> MembershipError {
+    fn map_change_error(
+        &self,
+        error: RaftError<Types, ClientWriteError<Types>>,
+    ) -> MembershipError {
         let error = match error {
             RaftError::APIError(error) => error,
             RaftError::Fatal(error) => return MembershipError::Fatal(error.to_string()),

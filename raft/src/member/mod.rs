@@ -35,34 +35,34 @@ pub use self::error::{
 };
 pub use self::propose::Reply;
 use self::reports::Reporter;
-pub use self::settings::{ImagePolicy, Peers, Settings, Timing};
-use crate::network::{Heard, Network, PeerClient};
+pub use self::settings::{PeerSettings, RaftSnapshotPolicy, Settings, Timing};
+use crate::network::{LeaderContact, Network, PeerClient};
 use crate::pki::{self, Credentials};
-use crate::platform::off_runtime;
-use crate::store::{Appended, Disk};
+use crate::platform::run_blocking;
+use crate::store::{AppendTime, Disk};
 use crate::types::Raft;
 use crate::view::{ConsensusView, Participation, Progress};
 
 /// The time allowed for transferring leadership during a clean shutdown.
-const FAREWELL_MAX: Duration = Duration::from_secs(2);
+const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for other tasks to release the database.
-const CLOSE_MAX: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to a running member. Clones refer to the same member.
 #[derive(Clone)]
-pub struct Member(Arc<Running>);
+pub struct Member(Arc<MemberInner>);
 
-struct Running {
+struct MemberInner {
     id: u64,
     raft: Raft,
     network: Network,
     timing: Timing,
     progress: watch::Receiver<Progress>,
     applied: watch::Receiver<Option<u64>>,
-    heard: Heard,
+    leader_contact: LeaderContact,
     participation: Arc<watch::Sender<Participation>>,
     /// Held during a membership change, so that this member makes only one at a time.
-    changing: tokio::sync::Mutex<()>,
+    membership_lock: tokio::sync::Mutex<()>,
     stop: watch::Sender<bool>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     disk: Mutex<Option<Arc<Disk>>>,
@@ -95,7 +95,7 @@ impl Member {
     pub fn view(&self) -> ConsensusView {
         let metrics = self.0.raft.metrics();
         let applied = *self.0.applied.borrow();
-        let mut view = ConsensusView::of(&metrics.borrow_watched(), applied);
+        let mut view = ConsensusView::from_metrics(&metrics.borrow_watched(), applied);
         // After a panic in the core, its last metrics still report it as running.
         view.running &= self.0.progress.borrow().running;
         view
@@ -111,7 +111,7 @@ impl Member {
     pub fn progress(&self) -> Progress {
         let metrics = self.0.raft.metrics();
         let applied = *self.0.applied.borrow();
-        Progress::of(&metrics.borrow_watched(), applied)
+        Progress::from_metrics(&metrics.borrow_watched(), applied)
     }
 
     /// Returns the time since the last message from a leader, or `None` before the first. The value
@@ -120,13 +120,13 @@ impl Member {
     /// Use it to detect a partition. An isolated member keeps reporting its last leader in `view`,
     /// because pre-vote leaves its term unchanged.
     pub fn leader_contact_age(&self) -> Option<Duration> {
-        self.0.heard.age()
+        self.0.leader_contact.age()
     }
 
     /// Returns the latest error for the peer that has been unreachable the longest. It can show,
     /// for example, that this member was removed or that the clocks differ.
-    pub fn lost(&self) -> Option<String> {
-        self.0.network.lost()
+    pub fn unreachable_reason(&self) -> Option<String> {
+        self.0.network.unreachable_reason()
     }
 
     /// Wakes on every change of applied index, leader, term, role or running state.
@@ -136,16 +136,16 @@ impl Member {
 
     /// Returns the last append that shows that the cluster was making progress. A term's opening
     /// entry (`Payload::opening`) counts once it is applied. A leader's blank entry never counts.
-    pub fn idle_since(&self) -> Option<Appended> {
+    pub fn idle_since(&self) -> Option<AppendTime> {
         self.disk().and_then(|disk| disk.idle_since())
     }
 
     /// Returns the times at which this member knows that a quorum existed: the append from
     /// `idle_since`, followed by up to two later elections. A new leader uses them to measure an
     /// outage.
-    pub fn signs_of_life(&self) -> Vec<Appended> {
+    pub fn quorum_evidence(&self) -> Vec<AppendTime> {
         let disk = self.disk();
-        disk.map(|disk| disk.signs_of_life()).unwrap_or_default()
+        disk.map(|disk| disk.quorum_evidence()).unwrap_or_default()
     }
 
     /// Returns up to `limit` journal rows with `from <= key < to`, in ascending key order or, if
@@ -175,8 +175,8 @@ impl Member {
         else {
             return;
         };
-        self.hand_over_before_leaving().await;
-        self.report_before_leaving(disk.clone()).await;
+        self.transfer_before_shutdown().await;
+        self.send_final_report(disk.clone()).await;
         // This fails only if all tasks have already exited.
         let _ = self.0.stop.send(true);
         if let Err(error) = self.0.raft.shutdown().await {
@@ -193,7 +193,7 @@ impl Member {
 
     /// Sends a final progress report. Without it, no peer could detect the loss of the entries
     /// appended since the previous report.
-    async fn report_before_leaving(&self, disk: Arc<Disk>) {
+    async fn send_final_report(&self, disk: Arc<Disk>) {
         let reporter = Reporter {
             raft: self.0.raft.clone(),
             disk,
@@ -201,7 +201,7 @@ impl Member {
             participation: self.0.participation.clone(),
         };
         if *self.0.participation.borrow() == Participation::Full
-            && let Err(error) = reporter.tell(&mut BTreeMap::new()).await
+            && let Err(error) = reporter.send_report(&mut BTreeMap::new()).await
         {
             tracing::warn!(%error, "failed to send the final progress report to peers before shutdown");
         }
@@ -222,7 +222,7 @@ pub type JournalRow = (Vec<u8>, Vec<u8>);
 /// Stops the WAL thread and RocksDB's background threads, and drops the database once it has no
 /// other users. A process that exits before then can abort in RocksDB's destructors.
 async fn close(disk: Arc<Disk>) {
-    let deadline = Instant::now() + CLOSE_MAX;
+    let deadline = Instant::now() + CLOSE_TIMEOUT;
     while Arc::strong_count(&disk) > 1 && Instant::now() < deadline {
         // The core's tasks drop their handles as they are cancelled. There is no event for that, so
         // poll.
@@ -232,5 +232,5 @@ async fn close(disk: Arc<Disk>) {
         tracing::warn!("the Raft store is still in use at shutdown");
     }
     // Closing blocks while it joins the threads. An error means that it panicked.
-    let _ = off_runtime(move || disk.close()).await;
+    let _ = run_blocking(move || disk.close()).await;
 }

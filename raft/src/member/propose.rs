@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::Member;
 use super::error::{Unavailable, WriteError};
 use crate::application::Payload;
-use crate::types::Elected;
+use crate::types::CommittedLeaderId;
 
 /// The result of a committed and applied proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,10 +47,10 @@ impl Member {
         timeout: Duration,
     ) -> Result<Reply, WriteError<R>> {
         let deadline = Instant::now() + timeout;
-        let (responder, answer) = ProgressResponder::complete_only();
+        let (responder, response) = ProgressResponder::complete_only();
         let mut write = self.0.raft.write(payload).responder(responder);
         if let Some(term) = term {
-            write = write.with_leader(Elected {
+            write = write.with_leader(CommittedLeaderId {
                 term,
                 node: self.0.id,
             });
@@ -60,7 +60,7 @@ impl Member {
             // The core may have written the entry before it stopped or timed out.
             Ok(Err(_)) | Err(_) => return Err(WriteError::OutcomeUnknown),
         }
-        match timeout_at(deadline, answer).await {
+        match timeout_at(deadline, response).await {
             Ok(Ok(Ok(written))) => {
                 let (index, term) = (written.log_id.index, written.log_id.leader_id.term);
                 Ok(Reply {

@@ -25,39 +25,39 @@ use tokio::time::{sleep, timeout};
 
 use super::reports::Reporter;
 use super::settings::Timing;
-use crate::network::{Heard, Network};
-use crate::types::{Ballot, Raft};
+use crate::network::{LeaderContact, Network};
+use crate::types::{Raft, VoteRecord};
 use crate::view::Participation;
 
 /// Delay before the first campaign. The other voters reject it until they have also detected the leader's exit.
-const NOTICED_WITHIN: Duration = Duration::from_millis(10);
+const FIRST_CAMPAIGN_DELAY: Duration = Duration::from_millis(10);
 /// Campaign slots per heartbeat interval. A slot must be long enough for one round trip.
-const TURNS_A_HEARTBEAT: u64 = 4;
+const SLOTS_PER_HEARTBEAT: u64 = 4;
 /// Campaign slots per voter. After the last one, only the randomized election timeout applies.
 const ROUNDS: usize = 4;
 /// Delays between probes of the leader's port. An exiting process may close its listener after its connections.
-const CLOSES: [Duration; 4] = [
+const PROBE_DELAYS: [Duration; 4] = [
     Duration::ZERO,
     Duration::from_millis(2),
     Duration::from_millis(5),
     Duration::from_millis(15),
 ];
 
-pub(super) struct Pulse {
+pub(super) struct ElectionDriver {
     raft: Raft,
     network: Network,
-    heard: Heard,
+    leader_contact: LeaderContact,
     participation: Arc<watch::Sender<Participation>>,
     timing: Timing,
 }
 
-impl Pulse {
+impl ElectionDriver {
     /// Creates the task for the member that `reporter` belongs to.
-    pub(super) fn new(reporter: &Reporter, heard: &Heard, timing: Timing) -> Self {
+    pub(super) fn new(reporter: &Reporter, leader_contact: &LeaderContact, timing: Timing) -> Self {
         Self {
             raft: reporter.raft.clone(),
             network: reporter.network.clone(),
-            heard: heard.clone(),
+            leader_contact: leader_contact.clone(),
             participation: reporter.participation.clone(),
             timing,
         }
@@ -75,34 +75,34 @@ impl Pulse {
     async fn run(self) {
         let mut role = self.raft.server_metrics();
         loop {
-            let rest = self.beat().await;
+            let delay = self.tick().await;
             tokio::select! {
-                () = self.heard.hung_up() => self.look_for_the_leader().await,
+                () = self.leader_contact.disconnected() => self.check_leader_exit().await,
                 // A new leader sends a heartbeat immediately: it rejects writes until a quorum has responded.
                 Ok(()) = role.changed() => {}
-                () = sleep(rest) => {}
+                () = sleep(delay) => {}
             }
         }
     }
 
     /// Called when a connection from the leader closes. Starts a fast failover if the leader's
     /// process has exited.
-    async fn look_for_the_leader(&self) {
+    async fn check_leader_exit(&self) {
         let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
-        let Some(leader) = self.heard.leader().filter(|_| !leads) else {
+        let Some(leader) = self.leader_contact.leader().filter(|_| !leads) else {
             return;
         };
-        if self.has_ended(leader.node).await && self.heard.lose(leader) {
+        if self.has_exited(leader.node).await && self.leader_contact.mark_exited(leader) {
             tracing::info!(member = leader.node, "the leader's process has exited");
             // A transfer request that names another member makes openraft drop the local leader lease.
-            let farewell = TransferLeaderRequest::new(leader.into(), leader.node, None);
-            let _ = self.raft.handle_transfer_leader(farewell).await;
-            self.stand(leader).await;
+            let transfer = TransferLeaderRequest::new(leader.into(), leader.node, None);
+            let _ = self.raft.handle_transfer_leader(transfer).await;
+            self.campaign(leader).await;
         }
     }
 
-    async fn has_ended(&self, leader: u64) -> bool {
-        for pause in CLOSES {
+    async fn has_exited(&self, leader: u64) -> bool {
+        for pause in PROBE_DELAYS {
             sleep(pause).await;
             if self.network.is_refused(leader).await {
                 return true;
@@ -112,58 +112,61 @@ impl Pulse {
     }
 
     /// Campaigns in this member's slots. Voters take turns because simultaneous campaigns would split the vote.
-    async fn stand(&self, lost: Ballot) {
+    async fn campaign(&self, old_leader: VoteRecord) {
         let (me, voters) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             let voters = metrics.membership_config.voter_ids();
-            let left: Vec<u64> = voters.filter(|id| *id != lost.node).collect();
-            (metrics.id, left)
+            let remaining: Vec<u64> = voters.filter(|id| *id != old_leader.node).collect();
+            (metrics.id, remaining)
         };
         let turns = voters.iter().cycle().take(voters.len() * ROUNDS);
-        let mut pause = NOTICED_WITHIN;
+        let mut pause = FIRST_CAMPAIGN_DELAY;
         for turn in turns {
-            if self.is_followed(lost, pause).await {
+            if self.wait_for_new_term(old_leader, pause).await {
                 return;
             }
-            let takes_part = *self.participation.borrow() == Participation::Full;
-            if *turn == me && takes_part {
+            let participating = *self.participation.borrow() == Participation::Full;
+            if *turn == me && participating {
                 let _ = self.raft.trigger().elect(true).await;
             }
-            pause = Duration::from_millis(self.timing.heartbeat_ms / TURNS_A_HEARTBEAT);
+            pause = Duration::from_millis(self.timing.heartbeat_ms / SLOTS_PER_HEARTBEAT);
         }
     }
 
     /// Returns whether a term newer than `lost` starts before `within` elapses.
-    async fn is_followed(&self, lost: Ballot, within: Duration) -> bool {
+    async fn wait_for_new_term(&self, old_leader: VoteRecord, within: Duration) -> bool {
         let mut metrics = self.raft.metrics();
-        let followed = async {
-            while metrics.borrow_watched().current_term <= lost.term {
+        let new_term = async {
+            while metrics.borrow_watched().current_term <= old_leader.term {
                 if metrics.changed().await.is_err() {
                     return;
                 }
             }
         };
-        timeout(within, followed).await.is_ok()
+        timeout(within, new_term).await.is_ok()
     }
 
     /// Sends a heartbeat (leader) or switches the election timer (follower). Returns the delay until the next call.
-    async fn beat(&self) -> Duration {
+    async fn tick(&self) -> Duration {
         let heartbeat = Duration::from_millis(self.timing.heartbeat_ms);
-        let clockwork = self.raft.runtime_config();
+        let runtime_config = self.raft.runtime_config();
         if self.raft.metrics().borrow_watched().state == ServerState::Leader {
-            clockwork.tick(false);
+            runtime_config.tick(false);
             // This fails only if the core has stopped, which the monitor handles.
             let _ = self.raft.trigger().heartbeat().await;
             return heartbeat;
         }
         // openraft never starts an election before the lease expires, so the timer is not needed until then.
         let lease = Duration::from_millis(self.timing.election_max_ms);
-        let patience = self.heard.patience(lease);
-        let left = self.heard.age().and_then(|age| patience.checked_sub(age));
+        let election_timeout = self.leader_contact.election_timeout(lease);
+        let remaining = self
+            .leader_contact
+            .age()
+            .and_then(|age| election_timeout.checked_sub(age));
         // Treat zero as expired. Sleeping for zero would loop without letting a simulated clock advance.
-        let left = left.filter(|left| !left.is_zero());
-        clockwork.tick(left.is_none());
-        left.unwrap_or(heartbeat)
+        let remaining = remaining.filter(|remaining| !remaining.is_zero());
+        runtime_config.tick(remaining.is_none());
+        remaining.unwrap_or(heartbeat)
     }
 }

@@ -8,44 +8,50 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Member;
 use super::error::Unavailable;
-use crate::network::{ReadIndexAnswer, read_point};
+use crate::network::{ReadIndexResponse, local_read_index};
 
 /// The initial and maximum delays between attempts to get a read index. The delay grows because
 /// many readers may be waiting for a slow election.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
-const ASK_AGAIN_MAX: Duration = Duration::from_millis(160);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(160);
 
 impl Member {
     /// Gets a read index from the leader, waits until it is applied here and returns it. Reads of
     /// the application's state after this call are linearizable.
     pub async fn read_index(&self, timeout: Duration) -> Result<u64, Unavailable> {
         let deadline = Instant::now() + timeout;
-        let index = self.ask_for_point(deadline).await?;
+        let index = self.fetch_read_index(deadline).await?;
         self.wait_applied(index, deadline).await?;
         Ok(index)
     }
 
     /// Waits until this member has applied `index`.
-    pub async fn applied(&self, index: u64, timeout: Duration) -> Result<(), Unavailable> {
+    pub async fn wait_until_applied(
+        &self,
+        index: u64,
+        timeout: Duration,
+    ) -> Result<(), Unavailable> {
         self.wait_applied(index, Instant::now() + timeout).await
     }
 
     /// Requests a read index from the current leader, and retries across leader changes until
     /// `deadline`.
-    async fn ask_for_point(&self, deadline: Instant) -> Result<u64, Unavailable> {
-        let mut pause = ASK_AGAIN;
+    async fn fetch_read_index(&self, deadline: Instant) -> Result<u64, Unavailable> {
+        let mut pause = RETRY_DELAY;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let leader = self.view().leader;
-            let answer = match leader {
-                Some(leader) if leader == self.0.id => Some(read_point(&self.0.raft, left).await),
-                Some(leader) => self.0.network.read_index(leader, left).await,
+            let response = match leader {
+                Some(leader) if leader == self.0.id => {
+                    Some(local_read_index(&self.0.raft, remaining).await)
+                }
+                Some(leader) => self.0.network.read_index(leader, remaining).await,
                 None => None,
             };
-            let lost = match answer {
-                Some(ReadIndexAnswer::At(index)) => return Ok(index),
-                Some(ReadIndexAnswer::QuorumLost) => return Err(Unavailable::QuorumLost),
-                Some(ReadIndexAnswer::NotLeader) => Unavailable::NoLeader,
+            let error = match response {
+                Some(ReadIndexResponse::At(index)) => return Ok(index),
+                Some(ReadIndexResponse::QuorumLost) => return Err(Unavailable::QuorumLost),
+                Some(ReadIndexResponse::NotLeader) => Unavailable::NoLeader,
                 None if leader.is_none() => Unavailable::NoLeader,
                 None => Unavailable::QuorumLost,
             };
@@ -54,12 +60,12 @@ impl Member {
             }
             // Retry after the delay, or immediately if the leader changes.
             let mut progress = self.watch();
-            let again = (Instant::now() + pause).min(deadline);
-            let moved = progress.wait_for(|now| now.leader != leader || !now.running);
-            let _ = timeout_at(again, moved).await;
-            pause = ASK_AGAIN_MAX.min(pause * 2);
+            let retry_at = (Instant::now() + pause).min(deadline);
+            let leader_changed = progress.wait_for(|now| now.leader != leader || !now.running);
+            let _ = timeout_at(retry_at, leader_changed).await;
+            pause = RETRY_DELAY_MAX.min(pause * 2);
             if Instant::now() >= deadline {
-                return Err(lost);
+                return Err(error);
             }
         }
     }

@@ -16,18 +16,18 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::application::Membership;
-use crate::network::{Network, Remembered};
+use crate::network::{Network, ReportResponse};
 use crate::store::Disk;
-use crate::types::{Configured, Raft};
+use crate::types::{MembershipRecord, Raft};
 use crate::view::Participation;
 
 /// The minimum time between reports. One report covers all entries appended in the meantime.
-const REST: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Kept short, so that a powered-off peer does not delay a startup that does not need its response.
-const ANSWER_MAX: Duration = Duration::from_millis(500);
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// With fewer voters than this, learners also store reports, so that there are enough witnesses.
-const VOTERS_ENOUGH: usize = 3;
+const MIN_VOTERS_WITHOUT_LEARNER_WITNESSES: usize = 3;
 
 /// Runs the startup check and then sends progress reports to the peers.
 #[derive(Clone)]
@@ -41,59 +41,67 @@ pub(super) struct Reporter {
 impl Reporter {
     pub(super) async fn run(self, mut stopped: watch::Receiver<bool>) {
         let mut participation = self.participation.subscribe();
-        let life = async {
+        let task = async {
             tokio::select! {
                 _ = participation.wait_for(|now| *now == Participation::Outdated) => {}
-                ended = self.work() => tracing::debug!(?ended, "stopped sending progress reports because the Raft store is closed"),
+                ended = self.verify_then_report() => tracing::debug!(?ended, "stopped sending progress reports because the Raft store is closed"),
             }
-            self.stand_aside().await;
+            self.stop_participating().await;
         };
         tokio::select! {
-            () = life => {}
+            () = task => {}
             _ = stopped.changed() => {}
         }
     }
 
     /// Waits for the startup check to pass and enables elections, then reports whenever the log has
     /// changed.
-    async fn work(&self) -> io::Result<()> {
-        let mut configured = self.configured();
-        while !self.may_begin(&mut configured).await? {
-            sleep(ASK_AGAIN).await;
+    async fn verify_then_report(&self) -> io::Result<()> {
+        let mut configured = self.current_membership();
+        while !self.verify_with_peers(&mut configured).await? {
+            sleep(RETRY_DELAY).await;
         }
-        let begins = |now: &mut Participation| {
-            let asked = *now == Participation::Asking;
+        let mark_full = |now: &mut Participation| {
+            let asked = *now == Participation::Verifying;
             *now = if asked { Participation::Full } else { *now };
             asked
         };
-        if self.participation.send_if_modified(begins) {
+        if self.participation.send_if_modified(mark_full) {
             self.raft.runtime_config().elect(true);
         }
-        let mut told = BTreeMap::new();
+        let mut delivered = BTreeMap::new();
         let mut metrics = self.raft.metrics();
         loop {
-            let all = self.tell(&mut told).await?;
-            sleep(REST).await;
-            while all && !self.disk.has_news() && metrics.changed().await.is_ok() {}
+            let all_delivered = self.send_report(&mut delivered).await?;
+            sleep(REPORT_INTERVAL).await;
+            while all_delivered
+                && !self.disk.has_unreported_entries()
+                && metrics.changed().await.is_ok()
+            {}
         }
     }
 
     /// Queries the peers and returns whether a majority of voters, including this member, has
     /// responded. If a peer has a newer membership, adopts it and returns false. `exchange` marks
     /// the member as outdated if a response shows that it is.
-    async fn may_begin(&self, configured: &mut Configured) -> io::Result<bool> {
+    async fn verify_with_peers(&self, configured: &mut MembershipRecord) -> io::Result<bool> {
         let others = self.witnesses(&configured.membership);
         // Do not increment the number here. An outdated store would catch up with its peers' number
         // by restarting repeatedly.
-        let answers = self.exchange(self.disk.number().await?, others).await?;
-        let whole = answers.iter().filter(|(_, answer)| answer.whole);
-        let mut present: BTreeSet<u64> = whole.map(|(id, _)| *id).collect();
+        let responses = self
+            .exchange(self.disk.current_report().await?, others)
+            .await?;
+        let trusted = responses.iter().filter(|(_, response)| response.whole);
+        let mut present: BTreeSet<u64> = trusted.map(|(id, _)| *id).collect();
         present.insert(self.disk.identity().member);
-        let place = |configured: &Configured| configured.at.map(|at| (at.term, at.index));
-        let newest = answers.into_values().map(|answer| answer.configured);
-        let newest = newest.max_by_key(place);
-        if let Some(newer) = newest.filter(|newest| place(newest) > place(configured)) {
-            self.network.learn(&newer);
+        let term_and_index =
+            |configured: &MembershipRecord| configured.at.map(|at| (at.term, at.index));
+        let newest = responses.into_values().map(|response| response.configured);
+        let newest = newest.max_by_key(term_and_index);
+        if let Some(newer) =
+            newest.filter(|newest| term_and_index(newest) > term_and_index(configured))
+        {
+            self.network.update_membership(&newer);
             *configured = newer;
             return Ok(false);
         }
@@ -103,14 +111,18 @@ impl Reporter {
 
     /// Sends the current report number to every witness that lacks it. `delivered` tracks the
     /// number that each has received. Returns whether all are up to date.
-    pub(super) async fn tell(&self, told: &mut BTreeMap<u64, u64>) -> io::Result<bool> {
-        let witnesses = self.witnesses(&self.configured().membership);
-        let number = self.disk.report().await?;
-        let lack = |id: &u64, told: &BTreeMap<u64, u64>| told.get(id) < Some(&number);
-        let others = witnesses.iter().filter(|id| lack(id, told)).copied();
-        let answers = self.exchange(number, others.collect()).await?;
-        told.extend(answers.into_keys().map(|id| (id, number)));
-        Ok(!witnesses.iter().any(|id| lack(id, told)))
+    pub(super) async fn send_report(&self, delivered: &mut BTreeMap<u64, u64>) -> io::Result<bool> {
+        let witnesses = self.witnesses(&self.current_membership().membership);
+        let number = self.disk.next_report().await?;
+        let is_behind =
+            |id: &u64, delivered: &BTreeMap<u64, u64>| delivered.get(id) < Some(&number);
+        let others = witnesses
+            .iter()
+            .filter(|id| is_behind(id, delivered))
+            .copied();
+        let responses = self.exchange(number, others.collect()).await?;
+        delivered.extend(responses.into_keys().map(|id| (id, number)));
+        Ok(!witnesses.iter().any(|id| is_behind(id, delivered)))
     }
 
     /// Sends `number` to `others` and returns the responses. Marks this member as outdated if a
@@ -119,22 +131,22 @@ impl Reporter {
         &self,
         number: u64,
         others: BTreeSet<u64>,
-    ) -> io::Result<BTreeMap<u64, Remembered>> {
+    ) -> io::Result<BTreeMap<u64, ReportResponse>> {
         let asked = others.into_iter().map(|id| async move {
-            let answer = self.network.report(id, number, ANSWER_MAX).await?;
-            Some((id, answer))
+            let response = self.network.report(id, number, RESPONSE_TIMEOUT).await?;
+            Some((id, response))
         });
-        let answers: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
-        let heard = answers.values().map(|answer| answer.number).max();
-        if self.disk.recall(heard.unwrap_or(0))? {
+        let responses: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
+        let highest = responses.values().map(|response| response.number).max();
+        if self.disk.check_outdated(highest.unwrap_or(0))? {
             self.participation.send_replace(Participation::Outdated);
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     /// Disables elections on an outdated member. If the member becomes leader anyway, which is
     /// possible with a copy from when it was the only voter, this raises a fatal error.
-    async fn stand_aside(&self) {
+    async fn stop_participating(&self) {
         self.raft.runtime_config().elect(false);
         tracing::error!(
             "this member's store is missing data that it acknowledged to its peers: it was restored \
@@ -150,21 +162,21 @@ impl Reporter {
         fatal.trip("this member became the leader, but its store was restored from an older copy");
     }
 
-    fn configured(&self) -> Configured {
+    fn current_membership(&self) -> MembershipRecord {
         let metrics = self.raft.metrics();
         let configured = metrics.borrow_watched().membership_config.clone();
-        Configured::from(&*configured)
+        MembershipRecord::from(&*configured)
     }
 
     /// Returns the peers that store this member's reports, and tells the store whether there are
     /// any.
     fn witnesses(&self, membership: &Membership) -> BTreeSet<u64> {
         let mut witnesses = membership.voter_ids();
-        if witnesses.len() < VOTERS_ENOUGH {
+        if witnesses.len() < MIN_VOTERS_WITHOUT_LEARNER_WITNESSES {
             witnesses.extend(membership.nodes.keys());
         }
         witnesses.remove(&self.disk.identity().member);
-        self.disk.set_watched(!witnesses.is_empty());
+        self.disk.set_has_witnesses(!witnesses.is_empty());
         witnesses
     }
 }

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::network::{Faults, Handler, Joining};
+use crate::network::{Faults, Handler, JoinFilter};
 use crate::pki::Credentials;
 use crate::platform::TcpListener;
 
 /// How this member connects to its peers and serves their requests.
-pub struct Peers {
+pub struct PeerSettings {
     /// The caller binds the listener, so that it can report a port conflict itself.
     pub listener: TcpListener,
     pub credentials: Credentials,
     /// Handles requests for paths outside `/raft/`.
     pub handler: Handler,
-    pub joining: Joining,
+    pub joining: JoinFilter,
     /// Allows a peer without a certificate to call `/join`.
     pub anonymous_join: bool,
     /// The address that this member announces to its peers. If `None`, they use the one in the
@@ -31,7 +31,7 @@ pub struct Peers {
 #[derive(Debug, Clone)]
 pub struct Settings {
     pub timing: Timing,
-    pub images: ImagePolicy,
+    pub snapshots: RaftSnapshotPolicy,
 }
 
 /// The heartbeat interval and the range of the election timeout.
@@ -59,20 +59,20 @@ impl Timing {
 
     /// Returns the timeout for a replication request. A follower that takes longer to store entries
     /// counts as unreachable.
-    pub(super) fn append_within(&self) -> Duration {
+    pub(super) fn append_timeout(&self) -> Duration {
         Duration::from_millis(self.election_min_ms)
     }
 
     /// Returns the longest time without a leader if nothing else fails: a follower's lease of
     /// `election_max_ms`, a random timeout of up to the same length, and one round of voting.
-    pub fn election_worst(&self) -> Duration {
+    pub fn max_election_time(&self) -> Duration {
         Duration::from_millis(self.election_max_ms * 3)
     }
 }
 
 /// When to build a Raft snapshot, and how much of the log to keep afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ImagePolicy {
+pub struct RaftSnapshotPolicy {
     /// Build a snapshot after this many applied entries.
     pub entries: u64,
     /// Also build one after this many bytes of log. A large snapshot raises this threshold.
@@ -85,7 +85,7 @@ pub struct ImagePolicy {
     pub keep: u64,
 }
 
-impl Default for ImagePolicy {
+impl Default for RaftSnapshotPolicy {
     fn default() -> Self {
         Self {
             entries: 1_000_000,

@@ -10,19 +10,19 @@ use tokio::sync::watch;
 
 use super::error::{InitError, StartError};
 use super::monitor::{self, Monitor};
-use super::pulse::Pulse;
+use super::pulse::ElectionDriver;
 use super::reports::Reporter;
-use super::settings::{Peers, Settings, Timing};
-use super::{Member, Running};
+use super::settings::{PeerSettings, Settings, Timing};
+use super::{Member, MemberInner};
 use crate::application::{Application, Node};
-use crate::network::{Doors, Ends, Heard, Network, Routes, serve};
+use crate::network::{LeaderContact, Network, Router, Routes, Transport, serve};
 use crate::store::Store;
 use crate::types::Raft;
 use crate::view::Participation;
 
 /// openraft's snapshot timeout. Each chunk, and the final installation, may take three quarters of
 /// it.
-const IMAGE_TIMEOUT_MS: u64 = 40_000;
+const SNAPSHOT_TIMEOUT_MS: u64 = 40_000;
 /// The maximum number of entries in a replication request. The log reader limits their total size.
 const REPLICATED_ENTRIES_MAX: u64 = 512;
 /// The delays between attempts to contact an unreachable member. They start short, because a
@@ -36,10 +36,13 @@ impl Member {
         settings: Settings,
         store: Store,
         application: impl Application,
-        peers: Peers,
+        peers: PeerSettings,
     ) -> Result<Self, StartError> {
-        let (id, group) = (store.identity().member, store.identity().group());
-        let Peers {
+        let (id, group) = (
+            store.identity().member,
+            store.identity().certificate_cluster_name(),
+        );
+        let PeerSettings {
             listener,
             credentials,
             handler,
@@ -50,55 +53,65 @@ impl Member {
             faults,
         } = peers;
         let config = config(&group, &settings)?;
-        let ends = Ends::new(
+        let transport = Transport::new(
             &group,
             id,
             &credentials,
             anonymous_join,
             (advertised, addresses),
-            (faults, settings.timing.append_within()),
+            (faults, settings.timing.append_timeout()),
             &store.disk,
         )
         .map_err(|error| StartError::Credentials(error.to_string()))?;
-        let raft = core(config, &ends.network, &store, application).await?;
+        let raft = start_core(config, &transport.network, &store, application).await?;
         let timing = settings.timing;
-        let silence = Duration::from_millis(silence_ms(timing));
+        let quiet_period = Duration::from_millis(quiet_period_ms(timing));
         let lease = Duration::from_millis(timing.election_max_ms);
-        ends.network.follow(&raft, lease, silence);
+        transport
+            .network
+            .enable_quiet_periods(&raft, lease, quiet_period);
 
         let (stop, stopped) = watch::channel(false);
-        let heard = Heard::default();
-        let participation = Arc::new(watch::Sender::new(Participation::Asking));
-        let routes = Routes::new(&raft, &store, &ends.network, &heard, &participation);
-        let doors = Arc::new(Doors::new(&group, routes, handler, joining));
-        let serving = tokio::spawn(serve(listener, ends.acceptor, doors, stopped.clone()));
+        let leader_contact = LeaderContact::default();
+        let participation = Arc::new(watch::Sender::new(Participation::Verifying));
+        let routes = Routes::new(
+            &raft,
+            &store,
+            &transport.network,
+            &leader_contact,
+            &participation,
+        );
+        let router = Arc::new(Router::new(&group, routes, handler, joining));
+        let server_task =
+            tokio::spawn(serve(listener, transport.acceptor, router, stopped.clone()));
         let reporter = Reporter {
             raft: raft.clone(),
             disk: store.disk.clone(),
-            network: ends.network.clone(),
+            network: transport.network.clone(),
             participation: participation.clone(),
         };
-        let beating = Pulse::new(&reporter, &heard, timing).spawn(stopped.clone());
-        let reporting = tokio::spawn(reporter.run(stopped.clone()));
+        let pulse_task =
+            ElectionDriver::new(&reporter, &leader_contact, timing).spawn(stopped.clone());
+        let reporter_task = tokio::spawn(reporter.run(stopped.clone()));
         let monitor = Monitor {
             raft: raft.clone(),
             disk: store.disk.clone(),
-            network: ends.network.clone(),
-            images: settings.images,
+            network: transport.network.clone(),
+            snapshots: settings.snapshots,
         };
-        let (monitoring, progress) = monitor::spawn(monitor, stopped);
-        Ok(Self(Arc::new(Running {
+        let (monitor_task, progress) = monitor::spawn(monitor, stopped);
+        Ok(Self(Arc::new(MemberInner {
             id,
             raft,
-            network: ends.network,
+            network: transport.network,
             timing: settings.timing,
             progress,
             applied: store.disk.applied(),
-            heard,
+            leader_contact,
             participation,
-            changing: tokio::sync::Mutex::new(()),
+            membership_lock: tokio::sync::Mutex::new(()),
             stop,
-            tasks: Mutex::new(vec![serving, beating, reporting, monitoring]),
+            tasks: Mutex::new(vec![server_task, pulse_task, reporter_task, monitor_task]),
             disk: Mutex::new(Some(store.disk)),
         })))
     }
@@ -107,16 +120,16 @@ impl Member {
     /// contains a log.
     pub async fn init(&self, node: Node) -> Result<(), InitError> {
         let voters = BTreeMap::from([(self.0.id, node)]);
-        let formed = self.0.raft.initialize(voters).await;
-        formed.map_err(|error| match error.into_api_error() {
-            Some(_) => InitError::AlreadyFormed,
+        let result = self.0.raft.initialize(voters).await;
+        result.map_err(|error| match error.into_api_error() {
+            Some(_) => InitError::AlreadyInitialized,
             None => InitError::Fatal("the Raft core has stopped".to_owned()),
         })
     }
 }
 
 /// Restores the application's state and starts openraft on it.
-async fn core(
+async fn start_core(
     config: Config,
     network: &Network,
     store: &Store,
@@ -136,12 +149,12 @@ async fn core(
 /// Returns how long a leader without a quorum pauses its messages, so that the others can elect a
 /// new one. The period covers a follower's lease, its random timeout and one round of voting.
 /// openraft requires at least the first two.
-fn silence_ms(timing: Timing) -> u64 {
+fn quiet_period_ms(timing: Timing) -> u64 {
     3 * timing.election_max_ms
 }
 
 fn config(cluster: &str, settings: &Settings) -> Result<Config, StartError> {
-    let Settings { timing, images } = settings;
+    let Settings { timing, snapshots } = settings;
     let config = Config {
         cluster_name: cluster.to_owned(),
         heartbeat_interval: timing.heartbeat_ms,
@@ -157,13 +170,13 @@ fn config(cluster: &str, settings: &Settings) -> Result<Config, StartError> {
         enable_leader_restore: Some(false),
         // A leader without a quorum pauses for this long at a time. Otherwise its heartbeats would
         // keep a connected majority from electing a new leader.
-        quorum_loss_probe_interval: Some(silence_ms(*timing)),
-        install_snapshot_timeout: IMAGE_TIMEOUT_MS,
+        quorum_loss_probe_interval: Some(quiet_period_ms(*timing)),
+        install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
         max_payload_entries: REPLICATED_ENTRIES_MAX,
-        replication_lag_threshold: images.entries.saturating_mul(2),
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(images.entries),
-        max_in_snapshot_log_to_keep: images.keep,
-        purge_batch_size: (images.keep / 16).max(1),
+        replication_lag_threshold: snapshots.entries.saturating_mul(2),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshots.entries),
+        max_in_snapshot_log_to_keep: snapshots.keep,
+        purge_batch_size: (snapshots.keep / 16).max(1),
         backoff: BACKOFF.to_owned(),
         ..Config::default()
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::TransferError;
-use super::{FAREWELL_MAX, Member};
+use super::{Member, SHUTDOWN_TRANSFER_TIMEOUT};
 use crate::view::{ConsensusView, Role};
 
 impl Member {
@@ -29,8 +29,8 @@ impl Member {
         }
         let term = view.term;
         self.wait_ready(to, term, deadline).await?;
-        let begun = self.0.raft.trigger().transfer_leader(to).await;
-        begun.map_err(|error| TransferError::Fatal(error.to_string()))?;
+        let started = self.0.raft.trigger().transfer_leader(to).await;
+        started.map_err(|error| TransferError::Fatal(error.to_string()))?;
         self.wait_outcome(to, term, deadline).await
     }
 
@@ -43,11 +43,11 @@ impl Member {
             if view.role != Role::Leader || view.term != term {
                 return Err(TransferError::NotLeader);
             }
-            let Some(lacking) = lacking(&view, to, heartbeat * 3) else {
+            let Some(not_ready_reason) = not_ready_reason(&view, to, heartbeat * 3) else {
                 return Ok(());
             };
             if Instant::now() + heartbeat >= deadline {
-                return Err(TransferError::TargetNotReady(lacking));
+                return Err(TransferError::TargetNotReady(not_ready_reason));
             }
             // Poll, because contact ages change without a notification.
             tokio::time::sleep((heartbeat / 4).max(Duration::from_millis(1))).await;
@@ -70,7 +70,7 @@ impl Member {
         };
         match now.leader {
             Some(leader) if leader == to => Ok(now.term),
-            Some(leader) if now.running => Err(TransferError::WentElsewhere {
+            Some(leader) if now.running => Err(TransferError::OtherLeaderElected {
                 leader,
                 term: now.term,
             }),
@@ -80,7 +80,7 @@ impl Member {
 
     /// Transfers leadership to the voter with the longest log. If there is none or the transfer
     /// fails, the remaining members hold a normal election.
-    pub(super) async fn hand_over_before_leaving(&self) {
+    pub(super) async fn transfer_before_shutdown(&self) {
         let view = self.view();
         if view.role != Role::Leader {
             return;
@@ -92,7 +92,7 @@ impl Member {
         let Some((to, _)) = voters.max_by_key(|(_, replication)| replication.matched) else {
             return;
         };
-        match self.transfer_leader(*to, FAREWELL_MAX).await {
+        match self.transfer_leader(*to, SHUTDOWN_TRANSFER_TIMEOUT).await {
             Ok(term) => tracing::info!(to, term, "transferred leadership before shutdown"),
             Err(error) => {
                 tracing::warn!(to, %error, "failed to transfer leadership before shutdown")
@@ -102,7 +102,7 @@ impl Member {
 }
 
 /// Returns the reason that `to` cannot take over leadership now, if there is one.
-fn lacking(view: &ConsensusView, to: u64, contact_age_max: Duration) -> Option<String> {
+fn not_ready_reason(view: &ConsensusView, to: u64, contact_age_max: Duration) -> Option<String> {
     let Some(replication) = view.replication.get(&to) else {
         return Some(format!(
             "member {to} has no replication status in this term"

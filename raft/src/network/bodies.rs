@@ -9,35 +9,39 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::lateness::Stamp;
+use super::lateness::SendTime;
 use super::wire::{
-    AppendAnswer, AppendAsk, InstallAnswer, InstallAsk, ReadIndexAnswer, ReadIndexAsk, Received,
-    TransferAnswer, TransferAsk, VoteAnswer, VoteAsk,
+    AppendRequest, AppendResponse, ChunkResponse, InstallRequest, InstallResponse,
+    ReadIndexRequest, ReadIndexResponse, TransferRequest, TransferResponse, WireVoteRequest,
+    WireVoteResponse,
 };
 use crate::application::{Membership, Node, Payload};
 use crate::encoding::{decode, encode};
-use crate::store::{Chunk, Moment};
-use crate::types::{Body, Configured, Covered, Entry, ImageMeta, Position, Record, Types, Vote};
+use crate::store::{Chunk, ClockReading};
+use crate::types::{
+    Entry, EntryRecord, LogIdRecord, MembershipRecord, PayloadRecord, SnapshotMeta,
+    SnapshotMetaRecord, Types, Vote,
+};
 
 /// Decodes a message as its receiver would, converts it to openraft's type if there is one, and
 /// encodes it again.
-pub type Again = fn(&[u8]) -> io::Result<Vec<u8>>;
+pub type RoundTrip = fn(&[u8]) -> io::Result<Vec<u8>>;
 
 /// The round-trip function for each message type.
-pub const BODIES: [Again; 13] = [
+pub const ROUND_TRIPS: [RoundTrip; 13] = [
     vote,
     append,
     transfer,
     install,
     record,
-    again::<Chunk>,
-    again::<ReadIndexAsk>,
-    again::<VoteAnswer>,
-    again::<AppendAnswer>,
-    again::<TransferAnswer>,
-    again::<InstallAnswer>,
-    again::<ReadIndexAnswer>,
-    again::<Received>,
+    round_trip::<Chunk>,
+    round_trip::<ReadIndexRequest>,
+    round_trip::<WireVoteResponse>,
+    round_trip::<AppendResponse>,
+    round_trip::<TransferResponse>,
+    round_trip::<InstallResponse>,
+    round_trip::<ReadIndexResponse>,
+    round_trip::<ChunkResponse>,
 ];
 
 /// Returns valid messages, each with its index in `ROUND_TRIPS`. The log entries in them carry
@@ -45,19 +49,19 @@ pub const BODIES: [Again; 13] = [
 pub fn samples(payloads: &[Vec<u8>]) -> io::Result<Vec<(u8, Vec<u8>)>> {
     let vote = Vote::new_committed(3, 1);
     let ballot = || vote.into();
-    let mut samples = asks(vote, &records(payloads))?;
+    let mut samples = request_samples(vote, &records(payloads))?;
     samples.extend([
-        (6, encode(&ReadIndexAsk { timeout_ms: 2_000 })?),
-        (8, encode(&AppendAnswer::Higher(ballot()))?),
-        (9, encode(&TransferAnswer::Permitted)?),
-        (10, encode(&InstallAnswer::Ballot(ballot()))?),
-        (11, encode(&ReadIndexAnswer::At(17))?),
-        (12, encode(&Received { bytes: 17 })?),
+        (6, encode(&ReadIndexRequest { timeout_ms: 2_000 })?),
+        (8, encode(&AppendResponse::Higher(ballot()))?),
+        (9, encode(&TransferResponse::Permitted)?),
+        (10, encode(&InstallResponse::Ballot(ballot()))?),
+        (11, encode(&ReadIndexResponse::At(17))?),
+        (12, encode(&ChunkResponse { bytes: 17 })?),
     ]);
     Ok(samples)
 }
 
-const LAST: Position = Position {
+const LAST: LogIdRecord = LogIdRecord {
     term: 3,
     leader: 1,
     index: 17,
@@ -80,20 +84,29 @@ fn membership() -> Membership {
     }
 }
 
-fn records(payloads: &[Vec<u8>]) -> Vec<Record> {
-    let mut bodies = vec![Body::FirstOfTerm, Body::Membership(membership())];
-    bodies.extend(payloads.iter().cloned().map(Payload::new).map(Body::Normal));
+fn records(payloads: &[Vec<u8>]) -> Vec<EntryRecord> {
+    let mut bodies = vec![
+        PayloadRecord::FirstOfTerm,
+        PayloadRecord::Membership(membership()),
+    ];
+    bodies.extend(
+        payloads
+            .iter()
+            .cloned()
+            .map(Payload::new)
+            .map(PayloadRecord::Normal),
+    );
     let record = |(at, body)| {
         let index = LAST.index + 1 + at as u64;
-        let at = Position { index, ..LAST };
-        Record { at, body }
+        let at = LogIdRecord { index, ..LAST };
+        EntryRecord { at, body }
     };
     bodies.into_iter().enumerate().map(record).collect()
 }
 
-fn asks(vote: Vote, records: &[Record]) -> io::Result<Vec<(u8, Vec<u8>)>> {
+fn request_samples(vote: Vote, records: &[EntryRecord]) -> io::Result<Vec<(u8, Vec<u8>)>> {
     let last = Some(LAST.into());
-    let asks_vote = VoteRequest {
+    let vote_request = VoteRequest {
         vote,
         last_log_id: last,
         leadership_transfer: true,
@@ -105,18 +118,18 @@ fn asks(vote: Vote, records: &[Record]) -> io::Result<Vec<(u8, Vec<u8>)>> {
         entries: entries.collect::<Result<_, _>>()?,
         leader_commit: last,
     };
-    let sent = Stamp::from(Moment {
+    let sent = SendTime::from(ClockReading {
         boot_id: "boot".to_owned(),
         boottime_ms: 12_345,
         wall_ms: 0,
     });
     let transfer = TransferLeaderRequest::<Types>::new(vote, 2, last);
     let sha256 = [7; 32];
-    let install = InstallAsk {
+    let install = InstallRequest {
         ballot: vote.into(),
-        covered: Covered {
+        covered: SnapshotMetaRecord {
             last: Some(LAST),
-            configured: Configured {
+            configured: MembershipRecord {
                 at: Some(LAST),
                 membership: membership(),
             },
@@ -130,9 +143,9 @@ fn asks(vote: Vote, records: &[Record]) -> io::Result<Vec<(u8, Vec<u8>)>> {
         bytes: vec![1; 64],
     };
     let mut samples = vec![
-        (0, encode(&VoteAsk::from(asks_vote))?),
-        (1, encode(&AppendAsk::new(append, sent))?),
-        (2, encode(&TransferAsk::from(transfer))?),
+        (0, encode(&WireVoteRequest::from(vote_request))?),
+        (1, encode(&AppendRequest::new(append, sent))?),
+        (2, encode(&TransferRequest::from(transfer))?),
         (3, encode(&install)?),
         (5, encode(&chunk)?),
     ];
@@ -142,40 +155,40 @@ fn asks(vote: Vote, records: &[Record]) -> io::Result<Vec<(u8, Vec<u8>)>> {
     Ok(samples)
 }
 
-fn again<T: Serialize + DeserializeOwned>(body: &[u8]) -> io::Result<Vec<u8>> {
+fn round_trip<T: Serialize + DeserializeOwned>(body: &[u8]) -> io::Result<Vec<u8>> {
     encode(&decode::<T>("message", body)?)
 }
 
 fn vote(body: &[u8]) -> io::Result<Vec<u8>> {
-    let ask: VoteAsk = decode("message", body)?;
-    encode(&VoteAsk::from(VoteRequest::<Types>::from(ask)))
+    let request: WireVoteRequest = decode("message", body)?;
+    encode(&WireVoteRequest::from(VoteRequest::<Types>::from(request)))
 }
 
 fn append(body: &[u8]) -> io::Result<Vec<u8>> {
-    let ask: AppendAsk = decode("message", body)?;
-    let sent = ask.sent.clone();
-    let ask: AppendEntriesRequest<Types> = ask.try_into()?;
-    encode(&AppendAsk::new(ask, sent))
+    let request: AppendRequest = decode("message", body)?;
+    let sent = request.sent.clone();
+    let request: AppendEntriesRequest<Types> = request.try_into()?;
+    encode(&AppendRequest::new(request, sent))
 }
 
 fn transfer(body: &[u8]) -> io::Result<Vec<u8>> {
-    let ask: TransferAsk = decode("message", body)?;
-    encode(&TransferAsk::from(TransferLeaderRequest::<Types>::from(
-        ask,
-    )))
+    let request: TransferRequest = decode("message", body)?;
+    encode(&TransferRequest::from(
+        TransferLeaderRequest::<Types>::from(request),
+    ))
 }
 
 fn install(body: &[u8]) -> io::Result<Vec<u8>> {
-    let ask: InstallAsk = decode("message", body)?;
-    let meta = ImageMeta::try_from(ask.covered)?;
-    encode(&InstallAsk {
-        covered: Covered::from(&meta),
-        ..ask
+    let request: InstallRequest = decode("message", body)?;
+    let meta = SnapshotMeta::try_from(request.covered)?;
+    encode(&InstallRequest {
+        covered: SnapshotMetaRecord::from(&meta),
+        ..request
     })
 }
 
 /// Round-trips a log entry, which has the same encoding on disk.
 fn record(body: &[u8]) -> io::Result<Vec<u8>> {
-    let record: Record = decode("message", body)?;
-    encode(&Record::from(Entry::try_from(record)?))
+    let record: EntryRecord = decode("message", body)?;
+    encode(&EntryRecord::from(Entry::try_from(record)?))
 }

@@ -11,9 +11,9 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::tls::Configurations;
-use super::{PeerIdentity, Shown};
-use crate::pki::{Named, named_by};
+use super::tls::TlsConfigs;
+use super::{PeerIdentity, PresentedIdentity};
+use crate::pki::{CertIdentity, parse_identity};
 use crate::platform::TcpStream;
 
 pub(super) type Channel = TlsStream<TcpStream>;
@@ -25,30 +25,33 @@ pub(super) struct Connector(TlsConnector);
 /// Accepts incoming TLS connections. Clones share one TLS configuration, which can be replaced
 /// while the listener runs.
 #[derive(Clone)]
-pub(crate) struct Acceptor(watch::Sender<Answering>);
+pub(crate) struct Acceptor(watch::Sender<ServerTls>);
 
 #[derive(Clone)]
-struct Answering {
+struct ServerTls {
     tls: TlsAcceptor,
-    callers: Arc<dyn ClientCertVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
 }
 
 /// Watches whether a client's certificate is still trusted after the CAs change.
-pub(super) struct Trust {
-    answering: watch::Receiver<Answering>,
-    caller: Option<CertificateDer<'static>>,
+pub(super) struct TrustWatch {
+    server_tls: watch::Receiver<ServerTls>,
+    client_cert: Option<CertificateDer<'static>>,
 }
 
 impl Connector {
     /// `_me` is unused because the certificate carries the identity. Only the plaintext version in
     /// `plain.rs` needs it.
-    pub(super) fn new(_me: Option<Named>, tls: Arc<ClientConfig>) -> Self {
+    pub(super) fn new(_me: Option<CertIdentity>, tls: Arc<ClientConfig>) -> Self {
         Self(TlsConnector::from(tls))
     }
 
     /// Connects and returns the server's identity. The certificate chain is verified, but the
     /// caller must check that the identity is the expected one.
-    pub(super) async fn connect(&self, address: &str) -> Result<(Channel, Option<Named>), String> {
+    pub(super) async fn connect(
+        &self,
+        address: &str,
+    ) -> Result<(Channel, Option<CertIdentity>), String> {
         let failed = |error: io::Error| format!("{address}: {error}");
         let stream = TcpStream::connect(address).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
@@ -61,20 +64,22 @@ impl Connector {
         let stream = self.0.connect(name, stream).await.map_err(failed)?;
         let (_, session) = stream.get_ref();
         let chain = session.peer_certificates();
-        let named = chain.and_then(|chain| chain.first()).and_then(named_by);
+        let named = chain
+            .and_then(|chain| chain.first())
+            .and_then(parse_identity);
         Ok((TlsStream::Client(stream), named))
     }
 }
 
 impl Acceptor {
-    pub(super) fn new(_me: &Named, tls: &Configurations) -> Self {
-        Self(watch::Sender::new(Answering::of(tls)))
+    pub(super) fn new(_me: &CertIdentity, tls: &TlsConfigs) -> Self {
+        Self(watch::Sender::new(ServerTls::of(tls)))
     }
 
     /// Uses `tls` for new connections, and closes existing ones whose certificate is no longer
     /// trusted.
-    pub(super) fn renew(&self, tls: &Configurations) {
-        self.0.send_replace(Answering::of(tls));
+    pub(super) fn renew(&self, tls: &TlsConfigs) {
+        self.0.send_replace(ServerTls::of(tls));
     }
 
     /// Performs the handshake and returns the client's identity. The identity is `None` if the
@@ -83,22 +88,22 @@ impl Acceptor {
         &self,
         stream: TcpStream,
         cluster: &str,
-    ) -> io::Result<(Channel, Option<Shown>, Trust)> {
-        let mut answering = self.0.subscribe();
-        let tls = answering.borrow_and_update().tls.clone();
+    ) -> io::Result<(Channel, Option<PresentedIdentity>, TrustWatch)> {
+        let mut server_tls = self.0.subscribe();
+        let tls = server_tls.borrow_and_update().tls.clone();
         let stream = tls.accept(stream).await?;
         let (socket, session) = stream.get_ref();
         // Without `TCP_NODELAY`, small responses wait for an ACK. A failure only adds latency.
         let _ = socket.set_nodelay(true);
         let chain = session.peer_certificates();
-        let caller = chain.and_then(|chain| chain.first());
-        let trust = Trust {
-            answering,
-            caller: caller.map(|caller| caller.clone().into_owned()),
+        let client_cert = chain.and_then(|chain| chain.first());
+        let trust = TrustWatch {
+            server_tls,
+            client_cert: client_cert.map(|client_cert| client_cert.clone().into_owned()),
         };
-        let identity = match caller {
+        let identity = match client_cert {
             None => Some((PeerIdentity::Anonymous, None)),
-            Some(certificate) => named_by(certificate)
+            Some(certificate) => parse_identity(certificate)
                 .filter(|named| named.cluster == cluster)
                 .map(|named| (PeerIdentity::Member(named.member), named.key)),
         };
@@ -106,25 +111,28 @@ impl Acceptor {
     }
 }
 
-impl Answering {
-    fn of(tls: &Configurations) -> Self {
+impl ServerTls {
+    fn of(tls: &TlsConfigs) -> Self {
         Self {
             tls: TlsAcceptor::from(tls.server.clone()),
-            callers: tls.callers.clone(),
+            client_verifier: tls.client_verifier.clone(),
         }
     }
 }
 
-impl Trust {
+impl TrustWatch {
     /// Completes when the client's certificate is no longer trusted. Without this, the holder of a
     /// replaced CA's key could keep its access by leaving a connection open.
-    pub(super) async fn ended(mut self) {
-        while let Some(caller) = &self.caller
-            && self.answering.changed().await.is_ok()
+    pub(super) async fn revoked(mut self) {
+        while let Some(client_cert) = &self.client_cert
+            && self.server_tls.changed().await.is_ok()
         {
-            let callers = self.answering.borrow_and_update().callers.clone();
+            let client_verifier = self.server_tls.borrow_and_update().client_verifier.clone();
             let now = UnixTime::now();
-            if callers.verify_client_cert(caller, &[], now).is_err() {
+            if client_verifier
+                .verify_client_cert(client_cert, &[], now)
+                .is_err()
+            {
                 return;
             }
         }

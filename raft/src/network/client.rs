@@ -28,24 +28,24 @@ use serde::de::DeserializeOwned;
 
 use super::channel::Acceptor;
 use super::connections::Lane;
-use super::contact::Contacts;
+use super::contact::Reachability;
 use super::dialer::{CallError, Dialer};
-use super::faults::Kind;
-use super::matched::Matched;
+use super::faults::MessageKind;
+use super::matched::MatchedIndexes;
 use super::piggyback::piggybacked;
-use super::quiet::Quiet;
-use super::wire::{self, AppendAnswer, InstallAnswer, Received};
+use super::quiet::QuietPeriods;
+use super::wire::{self, AppendResponse, ChunkResponse, InstallResponse};
 use crate::application::Node;
 use crate::encoding::{decode, encode};
-use crate::platform::off_runtime;
-use crate::store::{Chunk, Disk, HostClock, ImageFile, verify};
-use crate::types::{Covered, Elected, Types, Vote};
+use crate::platform::run_blocking;
+use crate::store::{Chunk, Disk, HostClock, SnapshotFile, verify};
+use crate::types::{CommittedLeaderId, SnapshotMetaRecord, Types, Vote};
 
 /// The size of one snapshot chunk: small enough to hold in memory, and large enough to saturate a
 /// link.
-const CHUNK: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
-type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 
 /// The factory for `PeerLink`s, and the state that they share.
 #[derive(Clone)]
@@ -55,89 +55,95 @@ pub(crate) struct Network {
     pub(super) anonymous_join: bool,
     /// The address that this member announces to its peers.
     pub(super) advertised: Option<Arc<str>>,
-    pub(super) quiet: Arc<Quiet>,
+    pub(super) quiet: Arc<QuietPeriods>,
     /// The timeout for a replication request.
     ///
     /// openraft's own timeout is one heartbeat interval, which a distant follower or one with a
     /// busy disk can never meet. Every attempt would lose its connection and nothing would commit.
     /// A longer timeout is safe because the core does not wait for these calls.
-    pub(super) append_within: Duration,
-    pub(super) matched: Arc<Matched>,
-    pub(super) contacts: Arc<Contacts>,
+    pub(super) append_timeout: Duration,
+    pub(super) matched: Arc<MatchedIndexes>,
+    pub(super) contacts: Arc<Reachability>,
     pub(super) clock: Arc<dyn HostClock>,
     /// A weak reference, because the network outlives the store and must not keep it open.
     pub(super) disk: Weak<Disk>,
 }
 
 /// Sends RPCs to one member over one lane (a connection pool for one kind of traffic).
-pub(crate) struct Link {
+pub(crate) struct PeerLink {
     network: Network,
     to: u64,
     lane: Lane,
 }
 
 impl Network {
-    pub(super) fn link(&self, to: u64, lane: Lane) -> Link {
-        Link {
+    pub(super) fn link(&self, to: u64, lane: Lane) -> PeerLink {
+        PeerLink {
             network: self.clone(),
             to,
             lane,
         }
     }
 
-    fn link_to(&self, to: u64, node: &Node, lane: Lane) -> Link {
-        self.dialer.expect(to, &node.peer_addr);
+    fn link_to(&self, to: u64, node: &Node, lane: Lane) -> PeerLink {
+        self.dialer.set_default_address(to, &node.peer_addr);
         self.link(to, lane)
     }
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Link;
+    type Network = PeerLink;
 
-    async fn new_client(&mut self, to: u64, node: &Node) -> Link {
+    async fn new_client(&mut self, to: u64, node: &Node) -> PeerLink {
         self.link_to(to, node, Lane::Append)
     }
 
-    async fn new_heartbeat_client(&mut self, to: u64, node: &Node) -> Link {
+    async fn new_heartbeat_client(&mut self, to: u64, node: &Node) -> PeerLink {
         self.link_to(to, node, Lane::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, to: u64, node: &Node) -> Link {
-        self.link_to(to, node, Lane::Image)
+    async fn new_snapshot_client(&mut self, to: u64, node: &Node) -> PeerLink {
+        self.link_to(to, node, Lane::Snapshot)
     }
 }
 
-impl RaftNetworkV2<Types> for Link {
-    type SnapshotData = ImageFile;
+impl RaftNetworkV2<Types> for PeerLink {
+    type SnapshotData = SnapshotFile;
 
     async fn append_entries(
         &mut self,
-        ask: AppendEntriesRequest<Types>,
+        request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        if self.lane == Lane::Append && self.network.quiet.now() {
+        if self.lane == Lane::Append && self.network.quiet.is_quiet() {
             let what =
                 "no quorum: replication is paused so that the other members can elect a leader";
             return Err(RPCError::Unreachable(Unreachable::from_string(what)));
         }
         let (kind, within) = match self.lane {
-            Lane::Heartbeat => (Kind::Heartbeat, option.soft_ttl()),
-            _ => (Kind::Append, self.network.append_within),
+            Lane::Heartbeat => (MessageKind::Heartbeat, option.soft_ttl()),
+            _ => (MessageKind::Append, self.network.append_timeout),
         };
-        let asked = self.asked(&ask);
-        let ask = wire::AppendAsk::new(ask, self.network.clock.now().into());
-        let answer = self
-            .ask(kind, RPCTypes::AppendEntries, wire::APPEND, &ask, within)
+        let sent_append = self.describe_append(&request);
+        let request = wire::AppendRequest::new(request, self.network.clock.now().into());
+        let response = self
+            .call(
+                kind,
+                RPCTypes::AppendEntries,
+                wire::APPEND,
+                &request,
+                within,
+            )
             .await?;
-        self.weigh(&asked, &answer)?;
-        Ok(answer.into())
+        self.check_append_response(&sent_append, &response)?;
+        Ok(response.into())
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         requests: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<AppendResults<'s>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -146,89 +152,100 @@ impl RaftNetworkV2<Types> for Link {
 
     async fn vote(
         &mut self,
-        ask: VoteRequest<Types>,
+        request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let ask = wire::VoteAsk::from(ask);
-        let answer: wire::VoteAnswer = self
+        let request = wire::WireVoteRequest::from(request);
+        let response: wire::WireVoteResponse = self
             .control()
-            .ask(
-                Kind::Vote,
+            .call(
+                MessageKind::Vote,
                 RPCTypes::Vote,
                 wire::VOTE,
-                &ask,
+                &request,
                 option.soft_ttl(),
             )
             .await?;
-        if answer.granted {
-            self.remember(answer.report);
+        if response.granted {
+            self.record_report(response.report);
         }
-        Ok(answer.into())
+        Ok(response.into())
     }
 
     async fn pre_vote(
         &mut self,
-        ask: VoteRequest<Types>,
+        request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let ask = wire::VoteAsk::from(ask);
+        let request = wire::WireVoteRequest::from(request);
         let within = option.soft_ttl();
-        let answer: wire::VoteAnswer = self
+        let response: wire::WireVoteResponse = self
             .control()
-            .ask(Kind::PreVote, RPCTypes::Vote, wire::PRE_VOTE, &ask, within)
+            .call(
+                MessageKind::PreVote,
+                RPCTypes::Vote,
+                wire::PRE_VOTE,
+                &request,
+                within,
+            )
             .await?;
-        Ok(answer.into())
+        Ok(response.into())
     }
 
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        image: Snapshot<Elected, u64, Node, ImageFile>,
+        snapshot: Snapshot<CommittedLeaderId, u64, Node, SnapshotFile>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let within = option.soft_ttl();
-        let sent = self.send_image(vote, Covered::from(&image.meta), image.snapshot, within);
+        let sent = self.send_snapshot(
+            vote,
+            SnapshotMetaRecord::from(&snapshot.meta),
+            snapshot.snapshot,
+            within,
+        );
         tokio::select! {
-            answer = sent => Ok(answer?),
+            response = sent => Ok(response?),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }
 
     async fn transfer_leader(
         &mut self,
-        ask: TransferLeaderRequest<Types>,
+        request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let ask = wire::TransferAsk::from(ask);
+        let request = wire::TransferRequest::from(request);
         let (kind, rpc, within) = (
-            Kind::TransferLeader,
+            MessageKind::TransferLeader,
             RPCTypes::TransferLeader,
             option.soft_ttl(),
         );
-        let answer: wire::TransferAnswer = self
+        let response: wire::TransferResponse = self
             .control()
-            .ask(kind, rpc, wire::TRANSFER, &ask, within)
+            .call(kind, rpc, wire::TRANSFER, &request, within)
             .await?;
-        Ok(answer.into())
+        Ok(response.into())
     }
 }
 
-impl Link {
+impl PeerLink {
     /// Returns a link to the same member on the control lane, so that the call does not wait behind
     /// entries or heartbeats.
-    fn control(&self) -> Link {
+    fn control(&self) -> PeerLink {
         self.network.link(self.to, Lane::Control)
     }
 
-    fn asked(&self, ask: &AppendEntriesRequest<Types>) -> Asked {
-        let (term, previous) = (ask.vote.leader_id.term(), ask.prev_log_id.index());
-        let last = ask.entries.last().map(|entry| entry.log_id.index);
-        Asked {
+    fn describe_append(&self, request: &AppendEntriesRequest<Types>) -> SentAppend {
+        let (term, previous) = (request.vote.leader_id.term(), request.prev_log_id.index());
+        let last = request.entries.last().map(|entry| entry.log_id.index);
+        SentAppend {
             term,
             previous,
             last: last.or(previous),
-            matched: self.network.matched.of(self.to, term),
+            matched: self.network.matched.get(self.to, term),
         }
     }
 
@@ -238,51 +255,57 @@ impl Link {
     /// Such a conflict is reported to openraft as "unreachable" (see `matched`). The follower's
     /// stored report number is also incremented, so the next request tells the follower that its
     /// store is outdated.
-    fn weigh(&self, asked: &Asked, answer: &AppendAnswer) -> Result<(), RPCError<Types>> {
+    fn check_append_response(
+        &self,
+        sent_append: &SentAppend,
+        response: &AppendResponse,
+    ) -> Result<(), RPCError<Types>> {
         let matched = &self.network.matched;
-        match answer {
-            AppendAnswer::Success => matched.note(self.to, asked.term, asked.last),
-            AppendAnswer::Partial(upto) => {
-                matched.note(self.to, asked.term, upto.map(|at| at.index));
+        match response {
+            AppendResponse::Success => matched.record(self.to, sent_append.term, sent_append.last),
+            AppendResponse::Partial(upto) => {
+                matched.record(self.to, sent_append.term, upto.map(|at| at.index));
             }
-            AppendAnswer::Conflict if asked.previous <= matched.of(self.to, asked.term) => {
+            AppendResponse::Conflict
+                if sent_append.previous <= matched.get(self.to, sent_append.term) =>
+            {
                 // Otherwise the follower acknowledged these entries while this response was in
                 // flight, which is normal.
-                if asked.previous <= asked.matched {
-                    let heard = self
+                if sent_append.previous <= sent_append.matched {
+                    let known_report = self
                         .network
                         .disk
                         .upgrade()
-                        .map_or(0, |disk| disk.heard(self.to));
-                    self.remember(heard + 1);
+                        .map_or(0, |disk| disk.peer_report(self.to));
+                    self.record_report(known_report + 1);
                 }
                 let what = "the member is missing entries that it acknowledged";
                 return Err(RPCError::Unreachable(Unreachable::from_string(what)));
             }
-            AppendAnswer::Conflict | AppendAnswer::Higher(_) => {}
+            AppendResponse::Conflict | AppendResponse::Higher(_) => {}
         }
         Ok(())
     }
 
     /// Stores the peer's report number (see `store::reports`).
-    fn remember(&self, report: u64) {
+    fn record_report(&self, report: u64) {
         // A store error is already handled as a fatal error.
         let _ = self
             .network
             .disk
             .upgrade()
-            .map(|disk| disk.hear(self.to, report));
+            .map(|disk| disk.record_peer_report(self.to, report));
     }
 
-    async fn ask<A: DeserializeOwned>(
+    async fn call<A: DeserializeOwned>(
         &self,
-        kind: Kind,
+        kind: MessageKind,
         rpc: RPCTypes,
         path: &str,
-        ask: &impl Serialize,
+        request: &impl Serialize,
         within: Duration,
     ) -> Result<A, RPCError<Types>> {
-        self.post(kind, path, ask, within)
+        self.post(kind, path, request, within)
             .await
             .map_err(|error| match error {
                 CallError::TimedOut => RPCError::Timeout(Timeout {
@@ -291,7 +314,7 @@ impl Link {
                     target: self.to,
                     timeout: within,
                 }),
-                CallError::NoAnswer(_) => RPCError::Network(NetworkError::new(&error)),
+                CallError::NoResponse(_) => RPCError::Network(NetworkError::new(&error)),
                 CallError::NoAddress | CallError::NotSent(_) => {
                     RPCError::Unreachable(Unreachable::new(&error))
                 }
@@ -301,7 +324,7 @@ impl Link {
     /// Posts a message and decodes the response. Any status other than 200 is an error.
     pub(super) async fn post<A: DeserializeOwned>(
         &self,
-        kind: Kind,
+        kind: MessageKind,
         path: &str,
         ask: &impl Serialize,
         within: Duration,
@@ -314,42 +337,44 @@ impl Link {
         } = &self.network;
         let refused = |error: &dyn std::fmt::Display| CallError::NotSent(error.to_string());
         let body = Bytes::from(encode(ask).map_err(|error| refused(&error))?);
-        let heard = disk.upgrade().map_or(0, |disk| disk.heard(self.to));
+        let known_report = disk.upgrade().map_or(0, |disk| disk.peer_report(self.to));
         let request = Request::builder().method(Method::POST).uri(path);
-        let request = request.header(wire::HEARD, heard).body(body);
+        let request = request
+            .header(wire::KNOWN_REPORT_HEADER, known_report)
+            .body(body);
         let request = request.map_err(|error| refused(&error))?;
         let called = dialer.call(self.to, self.lane, kind, request, within).await;
-        let answered = called.and_then(|answer| match answer.status() {
-            StatusCode::OK => Ok(answer),
+        let checked = called.and_then(|response| match response.status() {
+            StatusCode::OK => Ok(response),
             status => {
-                let reason = String::from_utf8_lossy(answer.body());
+                let reason = String::from_utf8_lossy(response.body());
                 Err(CallError::NotSent(format!("{status} on {path}: {reason}")))
             }
         });
         // Record rejections too. They are the only way for a member to learn that it was removed
         // while offline.
-        contacts.note(self.to, answered.as_ref().err().map(|error| error as _));
-        let answer = answered?;
-        decode(path, answer.body()).map_err(|error| CallError::NoAnswer(error.to_string()))
+        contacts.record(self.to, checked.as_ref().err().map(|error| error as _));
+        let response = checked?;
+        decode(path, response.body()).map_err(|error| CallError::NoResponse(error.to_string()))
     }
 
     /// Sends the part of the snapshot that the receiver is missing, then asks the receiver to
     /// install it.
-    async fn send_image(
+    async fn send_snapshot(
         &self,
         vote: Vote,
-        covered: Covered,
-        image: ImageFile,
+        covered: SnapshotMetaRecord,
+        snapshot: SnapshotFile,
         within: Duration,
     ) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
-        let ImageFile { bytes, sha256, .. } = image;
+        let SnapshotFile { bytes, sha256, .. } = snapshot;
         let mut sent = None;
         let mut received = 0;
         // The first chunk is empty. Its response says where to resume an earlier attempt.
         while sent.is_none() || received < bytes {
             let data = match sent {
                 None => Vec::new(),
-                Some(_) => read_chunk(&image, received).await.map_err(unreadable)?,
+                Some(_) => read_chunk(&snapshot, received).await.map_err(unreadable)?,
             };
             let expected = received + data.len() as u64;
             let chunk = Chunk {
@@ -357,44 +382,50 @@ impl Link {
                 offset: received,
                 bytes: data,
             };
-            let answer: Received = self
-                .ask(
-                    Kind::Image,
+            let response: ChunkResponse = self
+                .call(
+                    MessageKind::Snapshot,
                     RPCTypes::InstallSnapshot,
-                    wire::IMAGE_CHUNK,
+                    wire::SNAPSHOT_CHUNK,
                     &chunk,
                     within,
                 )
                 .await?;
-            if sent.is_some() && answer.bytes != expected {
+            if sent.is_some() && response.bytes != expected {
                 let what = format!(
                     "the member has {} bytes of the Raft snapshot, expected {expected}",
-                    answer.bytes
+                    response.bytes
                 );
                 return Err(RPCError::Network(NetworkError::from_string(what)));
             }
-            received = answer.bytes;
+            received = response.bytes;
             sent = Some(received);
         }
-        let ask = wire::InstallAsk {
+        let request = wire::InstallRequest {
             ballot: vote.into(),
             covered,
             sha256,
             bytes,
         };
-        let path = wire::IMAGE_INSTALL;
+        let path = wire::SNAPSHOT_INSTALL;
         match self
-            .ask(Kind::Image, RPCTypes::InstallSnapshot, path, &ask, within)
+            .call(
+                MessageKind::Snapshot,
+                RPCTypes::InstallSnapshot,
+                path,
+                &request,
+                within,
+            )
             .await?
         {
-            InstallAnswer::Ballot(ballot) => Ok(SnapshotResponse::new(ballot.into())),
-            InstallAnswer::Incomplete => Err(RPCError::Network(NetworkError::from_string(
+            InstallResponse::Ballot(ballot) => Ok(SnapshotResponse::new(ballot.into())),
+            InstallResponse::Incomplete => Err(RPCError::Network(NetworkError::from_string(
                 "the member received an incomplete Raft snapshot",
             ))),
-            InstallAnswer::Damaged => {
-                let whole = off_runtime(move || verify(&image)).await;
-                let ours = !matches!(whole, Ok(Ok(true)));
-                let what = if ours {
+            InstallResponse::Damaged => {
+                let verified = run_blocking(move || verify(&snapshot)).await;
+                let local_is_corrupt = !matches!(verified, Ok(Ok(true)));
+                let what = if local_is_corrupt {
                     "the local Raft snapshot is corrupt"
                 } else {
                     "the Raft snapshot was corrupted in transit"
@@ -407,7 +438,7 @@ impl Link {
 }
 
 /// The state of a replication request at the time that it was sent.
-struct Asked {
+struct SentAppend {
     term: u64,
     previous: Option<u64>,
     /// The index up to which the follower's log matches if the request succeeds.
@@ -416,13 +447,13 @@ struct Asked {
     matched: Option<u64>,
 }
 
-async fn read_chunk(image: &ImageFile, offset: u64) -> std::io::Result<Vec<u8>> {
-    let path = image.path.clone();
-    let read = off_runtime(move || {
+async fn read_chunk(snapshot: &SnapshotFile, offset: u64) -> std::io::Result<Vec<u8>> {
+    let path = snapshot.path.clone();
+    let read = run_blocking(move || {
         let mut file = std::fs::File::open(path)?;
         file.seek(SeekFrom::Start(offset))?;
-        let mut bytes = Vec::with_capacity(CHUNK);
-        file.take(CHUNK as u64).read_to_end(&mut bytes)?;
+        let mut bytes = Vec::with_capacity(CHUNK_BYTES);
+        file.take(CHUNK_BYTES as u64).read_to_end(&mut bytes)?;
         if bytes.is_empty() {
             return Err(std::io::Error::other(
                 "the Raft snapshot file was truncated",

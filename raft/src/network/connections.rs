@@ -20,15 +20,15 @@ use tokio::time::timeout;
 
 use super::channel::{Channel, Connector};
 use super::dialer::CallError;
-use crate::pki::Named;
+use crate::pki::CertIdentity;
 use crate::platform::TcpStream;
-use crate::types::Configured;
+use crate::types::MembershipRecord;
 
 /// The maximum number of idle connections per member and lane.
-const KEPT_MAX: usize = 8;
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+const IDLE_MAX: usize = 8;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for "connection refused". A host that is powered off never responds.
-const REFUSED_WITHIN: Duration = Duration::from_millis(100);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A class of traffic with its own connections, so that heartbeats do not wait behind entries, or
 /// entries behind snapshots.
@@ -40,27 +40,27 @@ pub(super) enum Lane {
     Control,
     Append,
     Heartbeat,
-    Image,
+    Snapshot,
     Read,
-    Product,
+    Application,
 }
 
 pub(super) struct Connection {
     pub(super) http: SendRequest<Full<Bytes>>,
-    made_with: Arc<Connector>,
+    connector: Arc<Connector>,
 }
 
 pub(super) struct Connections {
-    me: Named,
+    me: CertIdentity,
     connector: Mutex<Connectors>,
     addresses: Mutex<Addresses>,
-    slots: Mutex<BTreeMap<(u64, Lane), Slot>>,
+    pools: Mutex<BTreeMap<(u64, Lane), LanePool>>,
 }
 
 /// The connectors for the current and the previous credentials. Every connection and connection
 /// attempt holds its connector, so a previous one stays alive exactly as long as it is in use.
 struct Connectors {
-    now: Arc<Connector>,
+    current: Arc<Connector>,
     former: Vec<Weak<Connector>>,
 }
 
@@ -68,13 +68,13 @@ struct Connectors {
 /// `from_membership`.
 #[derive(Default)]
 struct Addresses {
-    fixed: BTreeMap<u64, String>,
+    overrides: BTreeMap<u64, String>,
     /// Addresses announced by members that moved. They are needed because the membership can be
     /// updated only after the member is reachable again.
-    told: BTreeMap<u64, String>,
+    announced: BTreeMap<u64, String>,
     /// Addresses from the membership, and the term and index of the newest membership seen.
-    learned: BTreeMap<u64, String>,
-    learned_at: Option<(u64, u64)>,
+    from_membership: BTreeMap<u64, String>,
+    membership_log_id: Option<(u64, u64)>,
     /// The SHA-256 of each member's public key, also from the membership.
     keys: BTreeMap<u64, [u8; 32]>,
 }
@@ -84,36 +84,36 @@ impl Addresses {
     ///
     /// An older membership is ignored. A member that was offline receives newer memberships from
     /// its peers, and its own stale one must not overwrite them.
-    fn learn(&mut self, configured: &Configured) -> Vec<u64> {
+    fn update_membership(&mut self, configured: &MembershipRecord) -> Vec<u64> {
         let at = configured.at.map(|at| (at.term, at.index));
-        if at < self.learned_at {
+        if at < self.membership_log_id {
             return Vec::new();
         }
-        self.learned_at = at;
+        self.membership_log_id = at;
         let mut moved = Vec::new();
         for (id, node) in &configured.membership.nodes {
             self.keys.extend(node.key.map(|key| (*id, key)));
-            if self.learned.get(id) != Some(&node.peer_addr) {
-                self.learned.insert(*id, node.peer_addr.clone());
-                self.told.remove(id);
+            if self.from_membership.get(id) != Some(&node.peer_addr) {
+                self.from_membership.insert(*id, node.peer_addr.clone());
+                self.announced.remove(id);
                 moved.push(*id);
             }
         }
         moved
     }
 
-    fn of(&self, id: u64) -> Option<&String> {
-        self.fixed
+    fn get(&self, id: u64) -> Option<&String> {
+        self.overrides
             .get(&id)
-            .or_else(|| self.told.get(&id))
-            .or_else(|| self.learned.get(&id))
+            .or_else(|| self.announced.get(&id))
+            .or_else(|| self.from_membership.get(&id))
     }
 }
 
 /// The connections of one lane to one member.
 #[derive(Default)]
-struct Slot {
-    kept: Vec<Connection>,
+struct LanePool {
+    idle: Vec<Connection>,
     /// The connection attempt in progress. All callers that need a connection wait for the same
     /// one.
     connecting: Option<watch::Receiver<Attempt>>,
@@ -123,18 +123,25 @@ struct Slot {
 type Attempt = Option<Result<(), String>>;
 
 impl Connections {
-    pub(super) fn new(me: Named, tls: Arc<ClientConfig>, fixed: BTreeMap<u64, String>) -> Self {
+    pub(super) fn new(
+        me: CertIdentity,
+        tls: Arc<ClientConfig>,
+        overrides: BTreeMap<u64, String>,
+    ) -> Self {
         let addresses = Addresses {
-            fixed,
+            overrides,
             ..Addresses::default()
         };
         let now = Arc::new(Connector::new(Some(me.clone()), tls));
         let former = Vec::new();
         Self {
             me,
-            connector: Mutex::new(Connectors { now, former }),
+            connector: Mutex::new(Connectors {
+                current: now,
+                former,
+            }),
             addresses: Mutex::new(addresses),
-            slots: Mutex::default(),
+            pools: Mutex::default(),
         }
     }
 
@@ -142,17 +149,17 @@ impl Connections {
     pub(super) fn renew(&self, tls: Arc<ClientConfig>) {
         let new = Arc::new(Connector::new(Some(self.me.clone()), tls));
         let mut connectors = self.connectors();
-        let former = std::mem::replace(&mut connectors.now, new);
+        let former = std::mem::replace(&mut connectors.current, new);
         connectors.former.push(Arc::downgrade(&former));
     }
 
     /// Closes idle connections that use old credentials, unless a replacement is still being
     /// opened. Returns whether none remain.
     pub(super) fn is_renewed(&self) -> bool {
-        let now = self.connectors().now.clone();
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = self.connectors().current.clone();
+        let mut slots = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         for slot in slots.values_mut().filter(|slot| slot.connecting.is_none()) {
-            slot.kept.retain(|kept| kept.is_made_with(&now));
+            slot.idle.retain(|idle| idle.uses_connector(&now));
         }
         drop(slots);
         let mut connectors = self.connectors();
@@ -172,41 +179,41 @@ impl Connections {
 
     /// Updates the peers' addresses from a membership and drops the connections to those that
     /// moved. Configured overrides still take precedence.
-    pub(super) fn learn(&self, configured: &Configured) {
-        let moved = self.addresses().learn(configured);
-        moved.into_iter().for_each(|id| self.forget(id));
+    pub(super) fn update_membership(&self, configured: &MembershipRecord) {
+        let moved = self.addresses().update_membership(configured);
+        moved.into_iter().for_each(|id| self.drop_connections(id));
     }
 
     /// Sets an address if none is known. openraft can call a new member before its metrics show the
     /// membership that contains it.
-    pub(super) fn expect(&self, id: u64, address: &str) {
+    pub(super) fn set_default_address(&self, id: u64, address: &str) {
         let mut addresses = self.addresses();
-        let learned = addresses.learned.entry(id);
+        let learned = addresses.from_membership.entry(id);
         learned.or_insert_with(|| address.to_owned());
     }
 
     /// Records an announced address. A relayed announcement (`first_hand` is false) never replaces
     /// an earlier announcement. A wrong address cannot be used for impersonation, because the
     /// peer's certificate is verified on connect.
-    pub(super) fn hear(&self, id: u64, address: &str, own: bool) {
+    pub(super) fn record_address(&self, id: u64, address: &str, first_hand: bool) {
         let known = self.address(id);
         if id == self.me.member || known.as_deref() == Some(address) {
             return;
         }
         let mut addresses = self.addresses();
-        if !own && addresses.told.contains_key(&id) {
+        if !first_hand && addresses.announced.contains_key(&id) {
             return;
         }
-        addresses.told.insert(id, address.to_owned());
+        addresses.announced.insert(id, address.to_owned());
         drop(addresses);
         tracing::info!(member = id, address, known, "a member's address changed");
-        self.forget(id);
+        self.drop_connections(id);
     }
 
     /// Returns the announced addresses that the membership has not superseded yet.
-    pub(super) fn moved(&self) -> BTreeMap<u64, String> {
+    pub(super) fn announced_addresses(&self) -> BTreeMap<u64, String> {
         let addresses = self.addresses();
-        addresses.told.clone()
+        addresses.announced.clone()
     }
 
     fn addresses(&self) -> MutexGuard<'_, Addresses> {
@@ -215,39 +222,39 @@ impl Connections {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn forget(&self, id: u64) {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+    fn drop_connections(&self, id: u64) {
+        let mut slots = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|(to, _), _| *to != id);
     }
 
     /// Takes an idle connection from the pool. A connection with old credentials is still returned
     /// while its replacement is opened in the background, because a heartbeat must not wait for a
     /// handshake.
-    pub(super) fn kept(self: &Arc<Self>, to: u64, lane: Lane) -> Option<Connection> {
-        let now = self.connectors().now.clone();
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = &mut slots.get_mut(&(to, lane))?.kept;
-        kept.retain(|connection| !connection.http.is_closed());
-        let kept = kept.pop()?;
+    pub(super) fn take_idle(self: &Arc<Self>, to: u64, lane: Lane) -> Option<Connection> {
+        let now = self.connectors().current.clone();
+        let mut slots = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let idle = &mut slots.get_mut(&(to, lane))?.idle;
+        idle.retain(|connection| !connection.http.is_closed());
+        let idle = idle.pop()?;
         drop(slots);
-        if !kept.is_made_with(&now)
+        if !idle.uses_connector(&now)
             && let Some(address) = self.address(to)
         {
             self.attempt(to, lane, address);
         }
-        Some(kept)
+        Some(idle)
     }
 
     /// Returns a connection to the pool. Drops it if the pool is full, or if it uses old
     /// credentials and has been replaced.
-    pub(super) fn keep(&self, to: u64, lane: Lane, connection: Connection) {
-        let now = self.connectors().now.clone();
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = &mut slots.entry((to, lane)).or_default().kept;
-        let is_former = |one: &Connection| !one.is_made_with(&now);
-        let is_replaced = is_former(&connection) && kept.iter().any(|kept| !is_former(kept));
-        if kept.len() < KEPT_MAX && !is_replaced {
-            kept.push(connection);
+    pub(super) fn put_idle(&self, to: u64, lane: Lane, connection: Connection) {
+        let now = self.connectors().current.clone();
+        let mut slots = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let idle = &mut slots.entry((to, lane)).or_default().idle;
+        let is_former = |one: &Connection| !one.uses_connector(&now);
+        let is_replaced = is_former(&connection) && idle.iter().any(|idle| !is_former(idle));
+        if idle.len() < IDLE_MAX && !is_replaced {
+            idle.push(connection);
         }
     }
 
@@ -267,19 +274,19 @@ impl Connections {
 
     /// Returns the connection attempt in progress, or starts one.
     fn attempt(self: &Arc<Self>, to: u64, lane: Lane, address: String) -> watch::Receiver<Attempt> {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = slots.entry((to, lane)).or_default();
-        if let Some(going_on) = &slot.connecting {
-            return going_on.clone();
+        if let Some(in_progress) = &slot.connecting {
+            return in_progress.clone();
         }
-        let (ended, attempt) = watch::channel(None);
+        let (outcome_sender, attempt) = watch::channel(None);
         slot.connecting = Some(attempt.clone());
         let connections = self.clone();
         tokio::spawn(async move {
             let outcome = connections.dial(to, &address).await;
             let outcome = connections.end_attempt(to, lane, &address, outcome);
             // The connection stays in the pool even if all waiters have timed out.
-            let _ = ended.send(Some(outcome));
+            let _ = outcome_sender.send(Some(outcome));
         });
         attempt
     }
@@ -292,33 +299,33 @@ impl Connections {
         outcome: Result<Connection, String>,
     ) -> Result<(), String> {
         let current = self.address(to);
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         let slot = slots.entry((to, lane)).or_default();
         slot.connecting = None;
         let connection = outcome?;
         if current.as_deref() != Some(address) {
             return Err(format!("member {to} is no longer at {address}"));
         }
-        slot.kept.push(connection);
+        slot.idle.push(connection);
         Ok(())
     }
 
     async fn dial(&self, to: u64, address: &str) -> Result<Connection, String> {
-        within(CONNECT_MAX, address, async {
-            let made_with = self.connectors().now.clone();
-            let (stream, found) = made_with.connect(address).await?;
-            let expected = Named {
+        with_connect_timeout(CONNECT_TIMEOUT, address, async {
+            let connector = self.connectors().current.clone();
+            let (stream, found) = connector.connect(address).await?;
+            let expected = CertIdentity {
                 cluster: self.me.cluster.clone(),
                 member: to,
                 key: self.addresses().keys.get(&to).copied(),
             };
-            if !found.as_ref().is_some_and(|found| found.is(&expected)) {
+            if !found.as_ref().is_some_and(|found| found.matches(&expected)) {
                 let found =
                     found.map_or("an unidentified peer".to_owned(), |found| found.to_string());
                 return Err(format!("{address} is {found}, not {expected}"));
             }
-            let http = speak(stream).await?;
-            Ok(Connection { http, made_with })
+            let http = http_handshake(stream).await?;
+            Ok(Connection { http, connector })
         })
         .await
     }
@@ -329,39 +336,39 @@ impl Connections {
         let Some(address) = self.address(to) else {
             return false;
         };
-        let connected = timeout(REFUSED_WITHIN, TcpStream::connect(address)).await;
+        let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
         let refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         connected.is_ok_and(|connected| connected.is_err_and(|error| refused(&error)))
     }
 
     fn address(&self, to: u64) -> Option<String> {
-        self.addresses().of(to).cloned()
+        self.addresses().get(to).cloned()
     }
 }
 
 impl Connection {
-    fn is_made_with(&self, connector: &Arc<Connector>) -> bool {
-        Arc::ptr_eq(&self.made_with, connector)
+    fn uses_connector(&self, connector: &Arc<Connector>) -> bool {
+        Arc::ptr_eq(&self.connector, connector)
     }
 }
 
 /// Performs the HTTP/1.1 client handshake on `stream`.
-pub(super) async fn speak(stream: Channel) -> Result<SendRequest<Full<Bytes>>, String> {
-    let begun = handshake(TokioIo::new(stream)).await;
-    let (sender, connection) = begun.map_err(|error| error.to_string())?;
+pub(super) async fn http_handshake(stream: Channel) -> Result<SendRequest<Full<Bytes>>, String> {
+    let result = handshake(TokioIo::new(stream)).await;
+    let (sender, connection) = result.map_err(|error| error.to_string())?;
     // The task exits when the sender is dropped or the peer closes. Errors surface through the
     // sender.
     tokio::spawn(connection);
     Ok(sender)
 }
 
-async fn within<T>(
+async fn with_connect_timeout<T>(
     limit: Duration,
     address: &str,
     work: impl Future<Output = Result<T, String>>,
 ) -> Result<T, String> {
-    let late = || Err(format!("{address}: connection timed out after {limit:?}"));
-    timeout(limit, work).await.unwrap_or_else(|_| late())
+    let timed_out = || Err(format!("{address}: connection timed out after {limit:?}"));
+    timeout(limit, work).await.unwrap_or_else(|_| timed_out())
 }
 
 #[cfg(test)]
@@ -370,15 +377,15 @@ mod tests {
 
     use super::Addresses;
     use crate::application::{Membership, Node};
-    use crate::types::{Configured, Position};
+    use crate::types::{LogIdRecord, MembershipRecord};
 
-    fn configured(index: u64, peer_addr: &str) -> Configured {
+    fn configured(index: u64, peer_addr: &str) -> MembershipRecord {
         let node = Node {
             peer_addr: peer_addr.to_owned(),
             ..Node::default()
         };
-        Configured {
-            at: Some(Position {
+        MembershipRecord {
+            at: Some(LogIdRecord {
                 term: 1,
                 leader: 1,
                 index,
@@ -391,16 +398,27 @@ mod tests {
     }
 
     #[test]
-    fn an_older_configuration_takes_no_address_back() {
+    fn older_membership_does_not_overwrite_addresses() {
         let mut addresses = Addresses::default();
-        assert_eq!(addresses.learn(&configured(3, "old:1")), [2]);
-        assert_eq!(addresses.learn(&configured(9, "new:1")), [2]);
-        assert!(addresses.learn(&configured(3, "old:1")).is_empty());
-        assert_eq!(addresses.of(2).unwrap(), "new:1");
-        addresses.told.insert(2, "newest:1".to_owned());
-        assert!(addresses.learn(&configured(9, "new:1")).is_empty());
-        assert_eq!(addresses.of(2).unwrap(), "newest:1");
-        assert_eq!(addresses.learn(&configured(12, "newest:1")), [2]);
-        assert!(addresses.told.is_empty());
+        assert_eq!(addresses.update_membership(&configured(3, "old:1")), [2]);
+        assert_eq!(addresses.update_membership(&configured(9, "new:1")), [2]);
+        assert!(
+            addresses
+                .update_membership(&configured(3, "old:1"))
+                .is_empty()
+        );
+        assert_eq!(addresses.get(2).unwrap(), "new:1");
+        addresses.announced.insert(2, "newest:1".to_owned());
+        assert!(
+            addresses
+                .update_membership(&configured(9, "new:1"))
+                .is_empty()
+        );
+        assert_eq!(addresses.get(2).unwrap(), "newest:1");
+        assert_eq!(
+            addresses.update_membership(&configured(12, "newest:1")),
+            [2]
+        );
+        assert!(addresses.announced.is_empty());
     }
 }

@@ -10,34 +10,34 @@ use tokio::time::Instant;
 
 /// How long requests must fail before a peer counts as unreachable. A restarted or busy member
 /// responds within this time.
-const LOST_AFTER: Duration = Duration::from_secs(2);
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 
 /// The peers whose latest request failed.
 #[derive(Debug, Default)]
-pub(super) struct Contacts(Mutex<BTreeMap<u64, Silence>>);
+pub(super) struct Reachability(Mutex<BTreeMap<u64, Outage>>);
 
 #[derive(Debug)]
-struct Silence {
+struct Outage {
     since: Instant,
-    is_told: bool,
-    why: String,
+    is_logged: bool,
+    last_error: String,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Change {
-    Lost,
-    Back,
+    Unreachable,
+    Reachable,
 }
 
-impl Contacts {
+impl Reachability {
     /// Records the outcome of a request to `member`. `error` is `None` on success.
-    pub(super) fn note(&self, member: u64, error: Option<&dyn fmt::Display>) {
-        let why = error.map(ToString::to_string);
-        match (self.change(member, why), error) {
-            (Some(Change::Lost), Some(error)) => {
+    pub(super) fn record(&self, member: u64, error: Option<&dyn fmt::Display>) {
+        let last_error = error.map(ToString::to_string);
+        match (self.change(member, last_error), error) {
+            (Some(Change::Unreachable), Some(error)) => {
                 tracing::warn!(member, %error, "member is unreachable");
             }
-            (Some(Change::Back), _) => tracing::info!(member, "member is reachable again"),
+            (Some(Change::Reachable), _) => tracing::info!(member, "member is reachable again"),
             _ => {}
         }
     }
@@ -45,25 +45,25 @@ impl Contacts {
     /// Returns the latest error for the peer that has been unreachable the longest.
     pub(super) fn reason(&self) -> Option<String> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let lost = all.values().filter(|silence| silence.is_told);
-        let longest = lost.min_by_key(|silence| silence.since);
-        longest.map(|silence| silence.why.clone())
+        let lost = all.values().filter(|outage| outage.is_logged);
+        let longest = lost.min_by_key(|outage| outage.since);
+        longest.map(|outage| outage.last_error.clone())
     }
 
-    fn change(&self, member: u64, silent: Option<String>) -> Option<Change> {
+    fn change(&self, member: u64, failure: Option<String>) -> Option<Change> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(why) = silent else {
-            return all.remove(&member)?.is_told.then_some(Change::Back);
+        let Some(last_error) = failure else {
+            return all.remove(&member)?.is_logged.then_some(Change::Reachable);
         };
-        let silence = all.entry(member).or_insert_with(|| Silence {
+        let outage = all.entry(member).or_insert_with(|| Outage {
             since: Instant::now(),
-            is_told: false,
-            why: String::new(),
+            is_logged: false,
+            last_error: String::new(),
         });
-        silence.why = why;
-        let is_lost = !silence.is_told && silence.since.elapsed() >= LOST_AFTER;
-        silence.is_told |= is_lost;
-        is_lost.then_some(Change::Lost)
+        outage.last_error = last_error;
+        let became_unreachable = !outage.is_logged && outage.since.elapsed() >= UNREACHABLE_AFTER;
+        outage.is_logged |= became_unreachable;
+        became_unreachable.then_some(Change::Unreachable)
     }
 }
 
@@ -72,16 +72,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silence_is_told_once_and_so_is_its_end() {
-        let contacts = Contacts::default();
-        let change = |is_silent: bool| contacts.change(2, is_silent.then(|| "refused".to_owned()));
+    fn outage_and_recovery_are_each_logged_once() {
+        let contacts = Reachability::default();
+        let change = |failed: bool| contacts.change(2, failed.then(|| "refused".to_owned()));
         assert_eq!([true, false].map(change), [None, None]);
         assert_eq!(change(true), None);
         assert_eq!(contacts.reason(), None);
-        contacts.0.lock().unwrap().get_mut(&2).unwrap().since -= LOST_AFTER;
-        assert_eq!(change(true), Some(Change::Lost));
+        contacts.0.lock().unwrap().get_mut(&2).unwrap().since -= UNREACHABLE_AFTER;
+        assert_eq!(change(true), Some(Change::Unreachable));
         assert_eq!(contacts.reason().as_deref(), Some("refused"));
-        let told = [true, false, false].map(change);
-        assert_eq!(told, [None, Some(Change::Back), None]);
+        let changes = [true, false, false].map(change);
+        assert_eq!(changes, [None, Some(Change::Reachable), None]);
     }
 }

@@ -15,19 +15,19 @@ use rustls::ClientConfig;
 use tokio::time::{sleep, timeout};
 
 use super::connections::{Connections, Lane};
-use super::faults::{Faults, Kind, Verdict};
-use crate::pki::Named;
-use crate::types::Configured;
+use super::faults::{FaultAction, Faults, MessageKind};
+use crate::pki::CertIdentity;
+use crate::types::MembershipRecord;
 
 /// The response size limit.
-const ANSWER_MAX: usize = 32 << 20;
+const RESPONSE_MAX: usize = 32 << 20;
 /// The timeout for a delayed or duplicated request under fault injection.
-const COPY_MAX: Duration = Duration::from_secs(5);
+const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for connecting back to a candidate. It is shorter than the candidate's timeout for
 /// the vote.
-const CALL_BACK_MAX: Duration = Duration::from_millis(100);
+const CONNECT_BACK_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long to keep waiting for a heartbeat's response after the caller has timed out.
-const LATE_MAX: Duration = Duration::from_secs(5);
+const LATE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Dialer {
     connections: Arc<Connections>,
@@ -41,20 +41,20 @@ pub(super) enum CallError {
     /// The request was not sent.
     NotSent(String),
     /// The request may have been sent.
-    NoAnswer(String),
+    NoResponse(String),
     /// The call timed out, and the request may have been sent.
     TimedOut,
 }
 
 impl Dialer {
     pub(super) fn new(
-        me: Named,
+        me: CertIdentity,
         tls: Arc<ClientConfig>,
-        fixed: BTreeMap<u64, String>,
+        overrides: BTreeMap<u64, String>,
         faults: Option<Arc<dyn Faults>>,
     ) -> Self {
         Self {
-            connections: Arc::new(Connections::new(me, tls, fixed)),
+            connections: Arc::new(Connections::new(me, tls, overrides)),
             faults,
         }
     }
@@ -71,31 +71,31 @@ impl Dialer {
         self.connections.member()
     }
 
-    pub(super) fn learn(&self, configured: &Configured) {
-        self.connections.learn(configured);
+    pub(super) fn update_membership(&self, configured: &MembershipRecord) {
+        self.connections.update_membership(configured);
     }
 
-    pub(super) fn expect(&self, id: u64, address: &str) {
-        self.connections.expect(id, address);
+    pub(super) fn set_default_address(&self, id: u64, address: &str) {
+        self.connections.set_default_address(id, address);
     }
 
-    pub(super) fn hear(&self, id: u64, address: &str, own: bool) {
-        self.connections.hear(id, address, own);
+    pub(super) fn record_address(&self, id: u64, address: &str, first_hand: bool) {
+        self.connections.record_address(id, address, first_hand);
     }
 
-    pub(super) fn moved(&self) -> BTreeMap<u64, String> {
-        self.connections.moved()
+    pub(super) fn announced_addresses(&self) -> BTreeMap<u64, String> {
+        self.connections.announced_addresses()
     }
 
     /// Returns whether a connection to member `to` exists or can be opened quickly. A slower
     /// attempt continues in the background, so that the next call can succeed.
-    pub(super) async fn reaches(&self, to: u64) -> bool {
+    pub(super) async fn can_connect(&self, to: u64) -> bool {
         let connections = &self.connections;
-        if let Some(kept) = connections.kept(to, Lane::Control) {
-            connections.keep(to, Lane::Control, kept);
+        if let Some(idle) = connections.take_idle(to, Lane::Control) {
+            connections.put_idle(to, Lane::Control, idle);
             return true;
         }
-        let connected = timeout(CALL_BACK_MAX, connections.connect(to, Lane::Control)).await;
+        let connected = timeout(CONNECT_BACK_TIMEOUT, connections.connect(to, Lane::Control)).await;
         connected.is_ok_and(|connected| connected.is_ok())
     }
 
@@ -108,23 +108,24 @@ impl Dialer {
         &self,
         to: u64,
         lane: Lane,
-        kind: Kind,
+        kind: MessageKind,
         request: Request<Bytes>,
         within: Duration,
     ) -> Result<Response<Bytes>, CallError> {
         let me = self.member();
         let sent = AtomicBool::new(false);
         let called = async {
-            self.fault(me, to, kind, &sent, Some((lane, &request)))
+            self.inject_fault(me, to, kind, &sent, Some((lane, &request)))
                 .await?;
-            let answer = match lane {
-                Lane::Heartbeat => late_or_not(self.connections.clone(), to, request).await?,
+            let response = match lane {
+                Lane::Heartbeat => exchange_detached(self.connections.clone(), to, request).await?,
                 _ => exchange(&self.connections, to, lane, request, &sent).await?,
             };
-            self.fault(to, me, Kind::Answer, &sent, None).await?;
-            Ok(answer)
+            self.inject_fault(to, me, MessageKind::Response, &sent, None)
+                .await?;
+            Ok(response)
         };
-        let late = || {
+        let timed_out = || {
             if sent.load(Ordering::Relaxed) {
                 CallError::TimedOut
             } else {
@@ -133,14 +134,14 @@ impl Dialer {
         };
         timeout(within, called)
             .await
-            .unwrap_or_else(|_| Err(late()))
+            .unwrap_or_else(|_| Err(timed_out()))
     }
 
-    async fn fault(
+    async fn inject_fault(
         &self,
         from: u64,
         to: u64,
-        kind: Kind,
+        kind: MessageKind,
         sent: &AtomicBool,
         copy: Option<(Lane, &Request<Bytes>)>,
     ) -> Result<(), CallError> {
@@ -148,29 +149,29 @@ impl Dialer {
             return Ok(());
         };
         match faults.before(from, to, kind) {
-            Verdict::Pass => Ok(()),
-            Verdict::Delay(by) => {
+            FaultAction::Pass => Ok(()),
+            FaultAction::Delay(by) => {
                 sleep(by).await;
                 Ok(())
             }
-            Verdict::Twice(by) => {
+            FaultAction::Duplicate(by) => {
                 self.send_later(to, copy, by);
                 Ok(())
             }
-            Verdict::Drop => {
+            FaultAction::Drop => {
                 // The sender cannot tell that the message was lost.
                 sent.store(true, Ordering::Relaxed);
                 pending().await
             }
-            Verdict::Late(by) => {
+            FaultAction::Reorder(by) => {
                 self.send_later(to, copy, by);
                 sent.store(true, Ordering::Relaxed);
                 pending().await
             }
-            Verdict::Refuse if kind == Kind::Answer => Err(CallError::NoAnswer(
+            FaultAction::Refuse if kind == MessageKind::Response => Err(CallError::NoResponse(
                 "refused by the test's network".to_owned(),
             )),
-            Verdict::Refuse => Err(CallError::NotSent(
+            FaultAction::Refuse => Err(CallError::NotSent(
                 "refused by the test's network".to_owned(),
             )),
         }
@@ -185,7 +186,11 @@ impl Dialer {
         tokio::spawn(async move {
             sleep(by).await;
             let sent = AtomicBool::new(false);
-            let _ = timeout(COPY_MAX, exchange(&connections, to, lane, request, &sent)).await;
+            let _ = timeout(
+                DUPLICATE_TIMEOUT,
+                exchange(&connections, to, lane, request, &sent),
+            )
+            .await;
         });
     }
 }
@@ -194,7 +199,7 @@ impl Dialer {
 ///
 /// Abandoning a response closes its connection. Every late heartbeat would then cost a new
 /// handshake and add load to a host that is already busy.
-async fn late_or_not(
+async fn exchange_detached(
     connections: Arc<Connections>,
     to: u64,
     request: Request<Bytes>,
@@ -202,10 +207,12 @@ async fn late_or_not(
     let exchanged = tokio::spawn(async move {
         let sent = AtomicBool::new(false);
         let exchanged = exchange(&connections, to, Lane::Heartbeat, request, &sent);
-        let late = |_| Err(CallError::TimedOut);
-        timeout(LATE_MAX, exchanged).await.unwrap_or_else(late)
+        let timed_out = |_| Err(CallError::TimedOut);
+        timeout(LATE_HEARTBEAT_TIMEOUT, exchanged)
+            .await
+            .unwrap_or_else(timed_out)
     });
-    let ended = |error: tokio::task::JoinError| Err(CallError::NoAnswer(error.to_string()));
+    let ended = |error: tokio::task::JoinError| Err(CallError::NoResponse(error.to_string()));
     exchanged.await.unwrap_or_else(ended)
 }
 
@@ -220,7 +227,7 @@ async fn exchange(
     // The peer may have closed an idle connection. hyper then returns the request unsent, and the
     // loop retries it on another connection. The caller's timeout bounds the retries.
     loop {
-        let Some(mut connection) = connections.kept(to, lane) else {
+        let Some(mut connection) = connections.take_idle(to, lane) else {
             connections.connect(to, lane).await?;
             continue;
         };
@@ -231,9 +238,9 @@ async fn exchange(
         match connection.http.try_send_request(request).await {
             Ok(response) => {
                 let (head, body) = response.into_parts();
-                let body = Limited::new(body, ANSWER_MAX).collect().await;
-                let body = body.map_err(|error| CallError::NoAnswer(error.to_string()))?;
-                connections.keep(to, lane, connection);
+                let body = Limited::new(body, RESPONSE_MAX).collect().await;
+                let body = body.map_err(|error| CallError::NoResponse(error.to_string()))?;
+                connections.put_idle(to, lane, connection);
                 return Ok(Response::from_parts(head, body.to_bytes()));
             }
             Err(mut error) => match error.take_message() {
@@ -241,7 +248,7 @@ async fn exchange(
                     sent.store(false, Ordering::Relaxed);
                     request = unsent;
                 }
-                None => return Err(CallError::NoAnswer(error.into_error().to_string())),
+                None => return Err(CallError::NoResponse(error.into_error().to_string())),
             },
         }
     }
@@ -251,7 +258,7 @@ impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoAddress => f.write_str("the member's address is unknown"),
-            Self::NotSent(reason) | Self::NoAnswer(reason) => f.write_str(reason),
+            Self::NotSent(reason) | Self::NoResponse(reason) => f.write_str(reason),
             Self::TimedOut => f.write_str("the request timed out"),
         }
     }

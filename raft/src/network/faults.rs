@@ -6,29 +6,29 @@ use std::time::Duration;
 pub trait Faults: Send + Sync + 'static {
     /// Called before each request is sent. Called again before the response is delivered, with
     /// `MessageKind::Response` and with `from` and `to` swapped.
-    fn before(&self, from: u64, to: u64, kind: Kind) -> Verdict;
+    fn before(&self, from: u64, to: u64, kind: MessageKind) -> FaultAction;
 }
 
 /// The type of a message between members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum MessageKind {
     Vote,
     PreVote,
     Append,
     Heartbeat,
-    Image,
+    Snapshot,
     TransferLeader,
     ReadIndex,
     Report,
     /// A request to one of the application's routes.
-    Product,
+    Application,
     /// The response to any request.
-    Answer,
+    Response,
 }
 
 /// The fault to apply to one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum FaultAction {
     Pass,
     /// Fails immediately, like a closed port.
     Refuse,
@@ -36,8 +36,8 @@ pub enum Verdict {
     Drop,
     Delay(Duration),
     /// Delivers the request, and a duplicate after this delay. A response is delivered only once.
-    Twice(Duration),
+    Duplicate(Duration),
     /// Delivers the request out of order after this delay, and the call times out. A response is
     /// dropped.
-    Late(Duration),
+    Reorder(Duration),
 }

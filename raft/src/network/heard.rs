@@ -10,27 +10,27 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::types::Ballot;
+use crate::types::VoteRecord;
 
 /// The election timeout is this multiple of the longest recent gap.
-const LONGEST_TIMES: u32 = 3;
+const GAP_MULTIPLIER: u32 = 3;
 /// A gap counts as recent during its own window and the next one.
 const WINDOW: Duration = Duration::from_secs(60);
 /// Caps the timeout, so that members attempt an election before the quorum is reported as lost.
-const PATIENCE_MAX: Duration = Duration::from_secs(3);
+const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 /// The contact state, shared between the request handlers and the election timer.
 #[derive(Clone, Default)]
-pub(crate) struct Heard {
-    voice: Arc<Mutex<Option<Voice>>>,
-    hung_up: Arc<Notify>,
+pub(crate) struct LeaderContact {
+    state: Arc<Mutex<Option<ContactState>>>,
+    disconnected: Arc<Notify>,
 }
 
-struct Voice {
-    leader: Ballot,
+struct ContactState {
+    leader: VoteRecord,
     at: Instant,
     /// The leader's process has exited: its port refuses connections.
-    gone: bool,
+    exited: bool,
     /// The longest gaps between this leader's messages, in the previous window and in the current
     /// one.
     longest_before: Duration,
@@ -38,22 +38,22 @@ struct Voice {
     since: Instant,
 }
 
-impl Heard {
+impl LeaderContact {
     /// Records a message from `leader`.
-    pub(super) fn mark(&self, leader: Ballot) {
-        self.mark_at(leader, Instant::now());
+    pub(super) fn record(&self, leader: VoteRecord) {
+        self.record_at(leader, Instant::now());
     }
 
-    fn mark_at(&self, leader: Ballot, now: Instant) {
-        let mut voice = self.voice();
-        match &mut *voice {
-            Some(voice) if voice.leader == leader => voice.again(now),
+    fn record_at(&self, leader: VoteRecord, now: Instant) {
+        let mut state = self.state();
+        match &mut *state {
+            Some(state) if state.leader == leader => state.record_message(now),
             // Start over for a new leader. The time without a leader is not one of its gaps.
             _ => {
-                *voice = Some(Voice {
+                *state = Some(ContactState {
                     leader,
                     at: now,
-                    gone: false,
+                    exited: false,
                     longest_before: Duration::ZERO,
                     longest: Duration::ZERO,
                     since: now,
@@ -64,62 +64,62 @@ impl Heard {
 
     /// Returns the time since the last message from a leader.
     pub(crate) fn age(&self) -> Option<Duration> {
-        self.voice().as_ref().map(|voice| voice.at.elapsed())
+        self.state().as_ref().map(|state| state.at.elapsed())
     }
 
     /// Returns the vote of the last leader that sent a message.
-    pub(crate) fn leader(&self) -> Option<Ballot> {
-        self.voice().as_ref().map(|voice| voice.leader)
+    pub(crate) fn leader(&self) -> Option<VoteRecord> {
+        self.state().as_ref().map(|state| state.leader)
     }
 
     /// Called when a connection from `member` closes.
-    pub(super) fn ended(&self, member: u64) {
+    pub(super) fn connection_closed(&self, member: u64) {
         if self.leader().is_some_and(|leader| leader.node == member) {
-            self.hung_up.notify_one();
+            self.disconnected.notify_one();
         }
     }
 
     /// Waits until a connection from the leader closes. The leader may still have other connections
     /// or open new ones.
-    pub(crate) async fn hung_up(&self) {
-        self.hung_up.notified().await;
+    pub(crate) async fn disconnected(&self) {
+        self.disconnected.notified().await;
     }
 
     /// Records that the leader's process has exited. Returns false if that was already recorded or
     /// the leader has changed.
-    pub(crate) fn lose(&self, leader: Ballot) -> bool {
-        let mut voice = self.voice();
-        let voice = voice.as_mut().filter(|voice| voice.leader == leader);
-        voice.is_some_and(|voice| !std::mem::replace(&mut voice.gone, true))
+    pub(crate) fn mark_exited(&self, leader: VoteRecord) -> bool {
+        let mut state = self.state();
+        let state = state.as_mut().filter(|state| state.leader == leader);
+        state.is_some_and(|state| !std::mem::replace(&mut state.exited, true))
     }
 
-    fn voice(&self) -> MutexGuard<'_, Option<Voice>> {
-        self.voice.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, Option<ContactState>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns how long to wait after the leader's last message before allowing an election. The
     /// result is at least `lease`, except that it is zero once the leader's process has exited.
-    pub(crate) fn patience(&self, lease: Duration) -> Duration {
-        let voice = self.voice();
-        if voice.as_ref().is_some_and(|voice| voice.gone) {
+    pub(crate) fn election_timeout(&self, lease: Duration) -> Duration {
+        let state = self.state();
+        if state.as_ref().is_some_and(|state| state.exited) {
             return Duration::ZERO;
         }
-        let longest = voice.as_ref().map_or(Duration::ZERO, |voice| {
-            voice.longest.max(voice.longest_before)
+        let longest = state.as_ref().map_or(Duration::ZERO, |state| {
+            state.longest.max(state.longest_before)
         });
-        lease.max((longest * LONGEST_TIMES).min(PATIENCE_MAX))
+        lease.max((longest * GAP_MULTIPLIER).min(ELECTION_TIMEOUT_MAX))
     }
 }
 
-impl Voice {
-    fn again(&mut self, now: Instant) {
-        let pause = now - self.at;
+impl ContactState {
+    fn record_message(&mut self, now: Instant) {
+        let gap = now - self.at;
         self.at = now;
-        self.gone = false;
+        self.exited = false;
         if now - self.since > WINDOW {
-            (self.longest_before, self.longest, self.since) = (self.longest, pause, now);
+            (self.longest_before, self.longest, self.since) = (self.longest, gap, now);
         } else {
-            self.longest = self.longest.max(pause);
+            self.longest = self.longest.max(gap);
         }
     }
 }
@@ -132,47 +132,63 @@ mod tests {
 
     /// Records `times` messages from the leader of `term`, `every_ms` apart, and returns the
     /// resulting election timeout.
-    fn hears(heard: &Heard, now: &mut Instant, term: u64, every_ms: u64, times: u64) -> Duration {
-        let leader = Ballot {
+    fn receive_messages(
+        contact: &LeaderContact,
+        now: &mut Instant,
+        term: u64,
+        every_ms: u64,
+        times: u64,
+    ) -> Duration {
+        let leader = VoteRecord {
             term,
             node: 1,
             committed: true,
         };
         for _ in 0..times {
             *now += Duration::from_millis(every_ms);
-            heard.mark_at(leader, *now);
+            contact.record_at(leader, *now);
         }
-        heard.patience(LEASE)
+        contact.election_timeout(LEASE)
     }
 
     #[test]
-    fn patience_grows_with_a_leaders_pauses_and_goes_when_they_do() {
-        let (heard, mut now) = (Heard::default(), Instant::now());
-        assert_eq!(heard.patience(LEASE), LEASE);
-        assert_eq!(hears(&heard, &mut now, 1, 50, 100), LEASE, "a quiet host");
-        assert_eq!(hears(&heard, &mut now, 1, 400, 1), LEASE * 4);
-        assert_eq!(hears(&heard, &mut now, 1, 59_000, 1), PATIENCE_MAX);
-        assert_eq!(hears(&heard, &mut now, 1, 50, 1), PATIENCE_MAX);
-        let later = hears(&heard, &mut now, 1, 50, 2_500);
+    fn election_timeout_follows_recent_gaps() {
+        let (contact, mut now) = (LeaderContact::default(), Instant::now());
+        assert_eq!(contact.election_timeout(LEASE), LEASE);
+        assert_eq!(
+            receive_messages(&contact, &mut now, 1, 50, 100),
+            LEASE,
+            "a quiet host"
+        );
+        assert_eq!(receive_messages(&contact, &mut now, 1, 400, 1), LEASE * 4);
+        assert_eq!(
+            receive_messages(&contact, &mut now, 1, 59_000, 1),
+            ELECTION_TIMEOUT_MAX
+        );
+        assert_eq!(
+            receive_messages(&contact, &mut now, 1, 50, 1),
+            ELECTION_TIMEOUT_MAX
+        );
+        let later = receive_messages(&contact, &mut now, 1, 50, 2_500);
         assert_eq!(later, LEASE, "two minutes later");
     }
 
     #[test]
-    fn a_leader_whose_process_has_ended_is_lost_once_and_until_it_speaks() {
-        let (heard, mut now) = (Heard::default(), Instant::now());
-        hears(&heard, &mut now, 1, 50, 2);
-        let leader = heard.leader().unwrap();
-        assert_eq!([1, 2].map(|_| heard.lose(leader)), [true, false]);
-        assert_eq!(heard.patience(LEASE), Duration::ZERO);
-        assert_eq!(hears(&heard, &mut now, 1, 50, 1), LEASE);
-        assert_eq!(hears(&heard, &mut now, 2, 50, 1), LEASE);
-        assert!(!heard.lose(leader), "the leader has changed");
+    fn exited_flag_is_set_once_and_cleared_by_a_message() {
+        let (contact, mut now) = (LeaderContact::default(), Instant::now());
+        receive_messages(&contact, &mut now, 1, 50, 2);
+        let leader = contact.leader().unwrap();
+        assert_eq!([1, 2].map(|_| contact.mark_exited(leader)), [true, false]);
+        assert_eq!(contact.election_timeout(LEASE), Duration::ZERO);
+        assert_eq!(receive_messages(&contact, &mut now, 1, 50, 1), LEASE);
+        assert_eq!(receive_messages(&contact, &mut now, 2, 50, 1), LEASE);
+        assert!(!contact.mark_exited(leader), "the leader has changed");
     }
 
     #[test]
-    fn an_election_is_no_pause_of_the_leader_that_it_made() {
-        let (heard, mut now) = (Heard::default(), Instant::now());
-        hears(&heard, &mut now, 1, 50, 2);
-        assert_eq!(hears(&heard, &mut now, 2, 900, 1), LEASE);
+    fn election_time_does_not_count_as_a_gap() {
+        let (contact, mut now) = (LeaderContact::default(), Instant::now());
+        receive_messages(&contact, &mut now, 1, 50, 2);
+        assert_eq!(receive_messages(&contact, &mut now, 2, 900, 1), LEASE);
     }
 }

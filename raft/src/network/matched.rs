@@ -9,24 +9,24 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 #[derive(Debug, Default)]
-pub(super) struct Matched(Mutex<BTreeMap<u64, Reached>>);
+pub(super) struct MatchedIndexes(Mutex<BTreeMap<u64, Acknowledged>>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Reached {
+struct Acknowledged {
     term: u64,
     index: Option<u64>,
 }
 
-impl Matched {
-    pub(super) fn note(&self, follower: u64, term: u64, index: Option<u64>) {
+impl MatchedIndexes {
+    pub(super) fn record(&self, follower: u64, term: u64, index: Option<u64>) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let reached = Reached { term, index };
+        let reached = Acknowledged { term, index };
         let known = all.entry(follower).or_insert(reached);
         *known = reached.max(*known);
     }
 
     /// The newest index that the follower acknowledged in `term`.
-    pub(super) fn of(&self, follower: u64, term: u64) -> Option<u64> {
+    pub(super) fn get(&self, follower: u64, term: u64) -> Option<u64> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let reached = all.get(&follower)?;
         reached.index.filter(|_| reached.term == term)
@@ -35,16 +35,16 @@ impl Matched {
 
 #[cfg(test)]
 mod tests {
-    use super::Matched;
+    use super::MatchedIndexes;
 
     #[test]
-    fn what_a_follower_acknowledged_counts_for_its_term_and_never_falls() {
-        let matched = Matched::default();
-        matched.note(2, 5, Some(9));
-        matched.note(2, 5, Some(7));
-        assert_eq!(matched.of(2, 5), Some(9));
-        assert_eq!([matched.of(3, 5), matched.of(2, 6)], [None, None]);
-        matched.note(2, 6, Some(3));
-        assert_eq!(matched.of(2, 6), Some(3));
+    fn matched_index_is_monotonic_within_a_term() {
+        let matched = MatchedIndexes::default();
+        matched.record(2, 5, Some(9));
+        matched.record(2, 5, Some(7));
+        assert_eq!(matched.get(2, 5), Some(9));
+        assert_eq!([matched.get(3, 5), matched.get(2, 6)], [None, None]);
+        matched.record(2, 6, Some(3));
+        assert_eq!(matched.get(2, 6), Some(3));
     }
 }

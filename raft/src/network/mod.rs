@@ -43,17 +43,17 @@ use self::channel::Acceptor;
 pub(crate) use self::client::Network;
 use self::connections::Lane;
 use self::dialer::Dialer;
-pub use self::faults::{Faults, Kind, Verdict};
-pub(crate) use self::heard::Heard;
-pub use self::peer::{JoinError, PeerClient, PeerError, ask_to_join};
-pub(crate) use self::quiet::leads_alone;
-pub(crate) use self::routes::{Routes, read_point};
-pub(crate) use self::server::{Doors, serve};
+pub use self::faults::{FaultAction, Faults, MessageKind};
+pub(crate) use self::heard::LeaderContact;
+pub use self::peer::{JoinError, PeerClient, PeerError, request_join};
+pub(crate) use self::quiet::is_sole_voter_leader;
+pub(crate) use self::routes::{Routes, local_read_index};
+pub(crate) use self::server::{Router, serve};
 pub use self::wire::JOIN;
-pub(crate) use self::wire::{ReadIndexAnswer, Remembered};
-use crate::pki::{self, Credentials, Named};
+pub(crate) use self::wire::{ReadIndexResponse, ReportResponse};
+use crate::pki::{self, CertIdentity, Credentials};
 use crate::store::Disk;
-use crate::types::{Configured, Raft};
+use crate::types::{MembershipRecord, Raft};
 
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -66,7 +66,7 @@ pub type Handler = Arc<
 >;
 
 /// Decides whether a member that is not in the membership yet may call the application's routes.
-pub type Joining = Arc<dyn Fn(u64) -> bool + Send + Sync>;
+pub type JoinFilter = Arc<dyn Fn(u64) -> bool + Send + Sync>;
 
 /// The identity of a connected peer, taken from its certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,7 @@ pub enum PeerIdentity {
 }
 
 /// A peer's identity and the SHA-256 of its public key.
-type Shown = (PeerIdentity, Option<[u8; 32]>);
+type PresentedIdentity = (PeerIdentity, Option<[u8; 32]>);
 
 impl fmt::Display for PeerIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -90,23 +90,23 @@ impl fmt::Display for PeerIdentity {
 }
 
 /// The outgoing and incoming halves of a member's transport, before the listener starts.
-pub(crate) struct Ends {
+pub(crate) struct Transport {
     pub(crate) network: Network,
     pub(crate) acceptor: Acceptor,
 }
 
-impl Ends {
+impl Transport {
     pub(crate) fn new(
         cluster: &str,
         member: u64,
         credentials: &Credentials,
         anonymous_join: bool,
         (advertised, addresses): (Option<String>, BTreeMap<u64, String>),
-        (faults, append_within): (Option<Arc<dyn Faults>>, Duration),
+        (faults, append_timeout): (Option<Arc<dyn Faults>>, Duration),
         disk: &Arc<Disk>,
     ) -> Result<Self, pki::Error> {
-        let tls = tls::configurations(credentials, anonymous_join)?;
-        let me = Named {
+        let tls = tls::member_configs(credentials, anonymous_join)?;
+        let me = CertIdentity {
             cluster: cluster.to_owned(),
             member,
             key: None,
@@ -120,7 +120,7 @@ impl Ends {
                 anonymous_join,
                 advertised: advertised.map(Arc::from),
                 quiet: Arc::default(),
-                append_within,
+                append_timeout,
                 matched: Arc::default(),
                 contacts: Arc::default(),
                 clock: disk.clock(),
@@ -131,8 +131,13 @@ impl Ends {
     }
 }
 
-impl Doors {
-    pub(crate) fn new(cluster: &str, routes: Routes, handler: Handler, joining: Joining) -> Self {
+impl Router {
+    pub(crate) fn new(
+        cluster: &str,
+        routes: Routes,
+        handler: Handler,
+        joining: JoinFilter,
+    ) -> Self {
         Self {
             routes,
             handler,
@@ -145,8 +150,8 @@ impl Doors {
 impl Network {
     /// Makes replication pause whenever a leader without a quorum pauses its heartbeats. See
     /// `quiet`.
-    pub(crate) fn follow(&self, raft: &Raft, lease: Duration, phase: Duration) {
-        self.quiet.follow(raft.metrics(), lease, phase);
+    pub(crate) fn enable_quiet_periods(&self, raft: &Raft, lease: Duration, phase: Duration) {
+        self.quiet.configure(raft.metrics(), lease, phase);
     }
 
     pub(crate) fn peer_client(&self) -> PeerClient {
@@ -158,7 +163,7 @@ impl Network {
     /// Switches to new credentials. Existing outgoing connections are replaced as they are used, or
     /// closed by `is_renewed`.
     pub(crate) fn renew(&self, credentials: &Credentials) -> Result<(), pki::Error> {
-        let tls = tls::configurations(credentials, self.anonymous_join)?;
+        let tls = tls::member_configs(credentials, self.anonymous_join)?;
         self.acceptor.renew(&tls);
         self.dialer.renew(tls.client);
         Ok(())
@@ -170,22 +175,22 @@ impl Network {
     }
 
     /// Updates the peers' addresses and keys from a membership.
-    pub(crate) fn learn(&self, configured: &Configured) {
-        self.dialer.learn(configured);
+    pub(crate) fn update_membership(&self, configured: &MembershipRecord) {
+        self.dialer.update_membership(configured);
     }
 
     /// Records an announced address. `own` is true if member `id` announced it itself.
-    pub(crate) fn hear(&self, id: u64, address: &str, own: bool) {
-        self.dialer.hear(id, address, own);
+    pub(crate) fn record_address(&self, id: u64, address: &str, own: bool) {
+        self.dialer.record_address(id, address, own);
     }
 
     /// Returns whether member `to` accepts a connection at its known address.
-    pub(crate) async fn reaches(&self, to: u64) -> bool {
-        self.dialer.reaches(to).await
+    pub(crate) async fn can_connect(&self, to: u64) -> bool {
+        self.dialer.can_connect(to).await
     }
 
     /// Returns the latest error for the peer that has been unreachable the longest.
-    pub(crate) fn lost(&self) -> Option<String> {
+    pub(crate) fn unreachable_reason(&self) -> Option<String> {
         self.contacts.reason()
     }
 
@@ -200,12 +205,12 @@ impl Network {
         &self,
         leader: u64,
         within: Duration,
-    ) -> Option<ReadIndexAnswer> {
+    ) -> Option<ReadIndexResponse> {
         let timeout_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
-        let ask = wire::ReadIndexAsk { timeout_ms };
+        let request = wire::ReadIndexRequest { timeout_ms };
         let leader = self.link(leader, Lane::Read);
-        let asked = leader.post(Kind::ReadIndex, wire::READ_INDEX, &ask, within);
-        asked.await.ok()
+        let response = leader.post(MessageKind::ReadIndex, wire::READ_INDEX, &request, within);
+        response.await.ok()
     }
 
     /// Sends this member's report number (see `store::reports`) and known address changes to `to`.
@@ -215,14 +220,16 @@ impl Network {
         to: u64,
         number: u64,
         within: Duration,
-    ) -> Option<Remembered> {
-        let mut addresses = self.dialer.moved();
+    ) -> Option<ReportResponse> {
+        let mut addresses = self.dialer.announced_addresses();
         let own = self.advertised.as_deref().map(str::to_owned);
         addresses.extend(own.map(|own| (self.dialer.member(), own)));
-        let (to, ask) = (
+        let (to, request) = (
             self.link(to, Lane::Control),
-            wire::Report { number, addresses },
+            wire::ReportRequest { number, addresses },
         );
-        to.post(Kind::Report, wire::REPORT, &ask, within).await.ok()
+        to.post(MessageKind::Report, wire::REPORT, &request, within)
+            .await
+            .ok()
     }
 }

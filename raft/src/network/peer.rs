@@ -11,14 +11,14 @@ use hyper::body::Bytes;
 use tokio::time::timeout;
 
 use super::channel::Connector;
-use super::connections::{Lane, speak};
+use super::connections::{Lane, http_handshake};
 use super::dialer::{CallError, Dialer};
-use super::faults::Kind;
+use super::faults::MessageKind;
 use super::tls;
 use crate::pki;
 
 /// The size limit for a join response, which is normally a few kilobytes.
-const JOIN_ANSWER_MAX: usize = 1 << 20;
+const JOIN_RESPONSE_MAX: usize = 1 << 20;
 
 /// Calls the application's routes on other members. It does not share connections with Raft
 /// traffic.
@@ -39,13 +39,19 @@ impl PeerClient {
     ) -> Result<Response<Bytes>, PeerError> {
         let called = self
             .dialer
-            .call(to, Lane::Product, Kind::Product, request, deadline)
+            .call(
+                to,
+                Lane::Application,
+                MessageKind::Application,
+                request,
+                deadline,
+            )
             .await;
         called.map_err(|error| match error {
             CallError::NoAddress => PeerError::Unknown(to),
             CallError::NotSent(reason) => PeerError::NotSent { to, reason },
-            CallError::NoAnswer(reason) => PeerError::NoAnswer { to, reason },
-            CallError::TimedOut => PeerError::NoAnswer {
+            CallError::NoResponse(reason) => PeerError::NoResponse { to, reason },
+            CallError::TimedOut => PeerError::NoResponse {
                 to,
                 reason: error.to_string(),
             },
@@ -54,8 +60,8 @@ impl PeerClient {
 
     /// Records a member's address. It applies until the membership has a new address for that
     /// member.
-    pub fn learn(&self, id: u64, address: &str) {
-        self.dialer.hear(id, address, true);
+    pub fn set_address(&self, id: u64, address: &str) {
+        self.dialer.record_address(id, address, true);
     }
 }
 
@@ -67,38 +73,38 @@ pub enum PeerError {
     /// The request did not reach the member.
     NotSent { to: u64, reason: String },
     /// The request may have reached the member.
-    NoAnswer { to: u64, reason: String },
+    NoResponse { to: u64, reason: String },
 }
 
 /// Sends a join request to the member at `address`. The joining host has no certificate yet. It
 /// authenticates the member by the CA fingerprint from the join token.
-pub async fn ask_to_join(
+pub async fn request_join(
     address: &str,
     fingerprint: [u8; 32],
     request: Request<Bytes>,
     deadline: Duration,
 ) -> Result<Response<Bytes>, JoinError> {
-    let tls = tls::joining(fingerprint).map_err(|pki::Error(reason)| JoinError(reason))?;
-    let asked = async {
+    let tls = tls::join_config(fingerprint).map_err(|pki::Error(reason)| JoinError(reason))?;
+    let exchange = async {
         let connector = Connector::new(None, tls);
         let (stream, _) = connector.connect(address).await.map_err(JoinError)?;
-        let mut connection = speak(stream).await.map_err(JoinError)?;
+        let mut connection = http_handshake(stream).await.map_err(JoinError)?;
         let failed = |error: &dyn fmt::Display| JoinError(format!("{address}: {error}"));
-        let answer = connection
+        let response = connection
             .send_request(request.map(Full::new))
             .await
             .map_err(|e| failed(&e))?;
-        let (head, body) = answer.into_parts();
-        let body = Limited::new(body, JOIN_ANSWER_MAX)
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, JOIN_RESPONSE_MAX)
             .collect()
             .await
             .map_err(|e| failed(&e))?;
         Ok(Response::from_parts(head, body.to_bytes()))
     };
-    let late = || JoinError(format!("{address} did not respond within {deadline:?}"));
-    timeout(deadline, asked)
+    let timed_out = || JoinError(format!("{address} did not respond within {deadline:?}"));
+    timeout(deadline, exchange)
         .await
-        .unwrap_or_else(|_| Err(late()))
+        .unwrap_or_else(|_| Err(timed_out()))
 }
 
 /// The join request failed, or the member's CA does not match the token.
@@ -110,7 +116,7 @@ impl fmt::Display for PeerError {
         match self {
             Self::Unknown(to) => write!(f, "the address of member {to} is unknown"),
             Self::NotSent { to, reason } => write!(f, "member {to} is unreachable: {reason}"),
-            Self::NoAnswer { to, reason } => write!(f, "member {to} did not respond: {reason}"),
+            Self::NoResponse { to, reason } => write!(f, "member {to} did not respond: {reason}"),
         }
     }
 }

@@ -25,35 +25,35 @@ type Request = AppendEntriesRequest<Types>;
 pub(super) fn piggybacked(
     requests: impl Stream<Item = Request> + Unpin,
 ) -> impl Stream<Item = Request> {
-    let begin = (requests.fuse(), 0_u32, Instant::now());
-    stream::unfold(begin, |(mut requests, mut row, mut last)| async move {
+    let initial = (requests.fuse(), 0_u32, Instant::now());
+    stream::unfold(initial, |(mut requests, mut streak, mut last)| async move {
         let mut request = requests.next().await?;
         if request.entries.is_empty()
-            && row >= STEADY_AFTER
+            && streak >= STEADY_AFTER
             && let Ok(Some(next)) = timeout(WAIT_MAX, requests.next()).await
         {
             request = next;
         }
         if !request.entries.is_empty() {
-            row = if last.elapsed() <= STEADY_GAP {
-                row.saturating_add(1)
+            streak = if last.elapsed() <= STEADY_GAP {
+                streak.saturating_add(1)
             } else {
                 0
             };
             last = Instant::now();
         }
-        Some((request, (requests, row, last)))
+        Some((request, (requests, streak, last)))
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Elected, Entry, EntryPayload, LogId, Vote};
+    use crate::types::{CommittedLeaderId, Entry, EntryPayload, LogId, Vote};
 
     #[tokio::test]
     async fn every_entry_and_the_last_commit_are_sent_in_fewer_requests() {
-        let id = |index| LogId::new(Elected { term: 1, node: 1 }, index);
+        let id = |index| LogId::new(CommittedLeaderId { term: 1, node: 1 }, index);
         let request = |committed, entries| Request {
             vote: Vote::new_committed(1, 1),
             prev_log_id: Some(id(committed)),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::tls::Configurations;
+use super::tls::TlsConfigs;
 use super::{PeerIdentity, Shown};
 use crate::encoding::{decode, encode};
 use crate::pki::Named;
@@ -41,11 +41,11 @@ impl Connector {
 }
 
 impl Acceptor {
-    pub(super) fn new(me: &Named, _tls: &Configurations) -> Self {
+    pub(super) fn new(me: &Named, _tls: &TlsConfigs) -> Self {
         Self(me.clone())
     }
 
-    pub(super) fn renew(&self, _tls: &Configurations) {}
+    pub(super) fn renew(&self, _tls: &TlsConfigs) {}
 
     pub(super) async fn accept(
         &self,

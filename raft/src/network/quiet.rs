@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::types::Types;
 
 #[derive(Default)]
-pub(super) struct Quiet(OnceLock<Phases>);
+pub(super) struct QuietPeriods(OnceLock<Phases>);
 
 struct Phases {
     metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
@@ -25,9 +25,9 @@ struct Phases {
     phase: Duration,
 }
 
-impl Quiet {
+impl QuietPeriods {
     /// `lease` and `phase` must match openraft's configuration, so that heartbeats and replication pause together.
-    pub(super) fn follow(
+    pub(super) fn configure(
         &self,
         metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
         lease: Duration,
@@ -42,7 +42,7 @@ impl Quiet {
         });
     }
 
-    pub(super) fn now(&self) -> bool {
+    pub(super) fn is_quiet(&self) -> bool {
         let Some(Phases {
             metrics,
             elected,
@@ -53,17 +53,17 @@ impl Quiet {
             return false;
         };
         let metrics = metrics.borrow_watched();
-        if leads_alone(&metrics) {
+        if is_sole_voter_leader(&metrics) {
             return false;
         }
         let since = metrics.last_quorum_acked.map(|acked| acked.elapsed());
         let since = since.unwrap_or_else(|| elected_for(elected, metrics.current_term));
-        silent(since, *lease, *phase)
+        in_quiet_period(since, *lease, *phase)
     }
 }
 
 /// Returns whether this member is the leader and the only voter, and therefore needs no acknowledgements.
-pub(crate) fn leads_alone(metrics: &RaftMetrics<Types>) -> bool {
+pub(crate) fn is_sole_voter_leader(metrics: &RaftMetrics<Types>) -> bool {
     let mut voters = metrics.membership_config.voter_ids();
     metrics.state.is_leader() && voters.all(|id| id == metrics.id)
 }
@@ -78,7 +78,7 @@ fn elected_for(elected: &Mutex<(u64, Instant)>, term: u64) -> Duration {
 }
 
 /// Returns whether the leader is in a quiet period. After the lease expires, quiet and sending periods alternate.
-fn silent(since_acked: Duration, lease: Duration, phase: Duration) -> bool {
+fn in_quiet_period(since_acked: Duration, lease: Duration, phase: Duration) -> bool {
     let Some(over) = since_acked.checked_sub(lease) else {
         return false;
     };
@@ -90,9 +90,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_begins_with_the_end_of_the_lease_and_alternates() {
+    fn quiet_periods_alternate_after_the_lease_expires() {
         let at = |ms| {
-            silent(
+            in_quiet_period(
                 Duration::from_millis(ms),
                 Duration::from_millis(300),
                 Duration::from_millis(900),

@@ -22,14 +22,14 @@ use tokio::time::timeout;
 
 use super::Body;
 use super::client::Network;
-use super::heard::Heard;
-use super::lateness::{Lateness, Stamp};
-use super::wire::{self, InstallAnswer, ReadIndexAnswer, Received};
+use super::heard::LeaderContact;
+use super::lateness::{DelayEstimator, SendTime};
+use super::wire::{self, ChunkResponse, InstallResponse, ReadIndexResponse};
 use crate::encoding::{decode, encode};
-use crate::pki::is_key;
-use crate::platform::off_runtime;
-use crate::store::{Chunk, Disk, Inbox, ReceiveError, Store};
-use crate::types::{Ballot, Configured, ImageMeta, Raft};
+use crate::pki::keys_match;
+use crate::platform::run_blocking;
+use crate::store::{Chunk, Disk, ReceiveError, SnapshotReceiver, Store};
+use crate::types::{MembershipRecord, Raft, SnapshotMeta, VoteRecord};
 use crate::view::Participation;
 
 /// The request size limit. It is larger than a full replication request or a snapshot chunk.
@@ -39,16 +39,16 @@ pub(crate) struct Routes {
     raft: Raft,
     network: Network,
     /// Records each message from the leader, for the election timer.
-    heard: Heard,
-    inbox: Inbox,
+    leader_contact: LeaderContact,
+    inbox: SnapshotReceiver,
     disk: Arc<Disk>,
-    lateness: Mutex<Lateness>,
+    lateness: Mutex<DelayEstimator>,
     participation: Arc<watch::Sender<Participation>>,
 }
 
 /// The status of a peer's member ID in this member's current membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum PeerStatus {
     Current,
     /// The ID belongs to a member, but the key is not that member's.
     Impostor,
@@ -61,22 +61,22 @@ pub(super) enum Standing {
 }
 
 /// The status and message of an error response.
-struct Refused(StatusCode, String);
+struct ErrorResponse(StatusCode, String);
 
-type Answer = Result<Vec<u8>, Refused>;
+type HandlerResult = Result<Vec<u8>, ErrorResponse>;
 
 impl Routes {
     pub(crate) fn new(
         raft: &Raft,
         store: &Store,
         network: &Network,
-        heard: &Heard,
+        leader_contact: &LeaderContact,
         participation: &Arc<watch::Sender<Participation>>,
     ) -> Self {
         Self {
             raft: raft.clone(),
             network: network.clone(),
-            heard: heard.clone(),
+            leader_contact: leader_contact.clone(),
             inbox: store.inbox(),
             disk: store.disk.clone(),
             lateness: Mutex::default(),
@@ -84,37 +84,37 @@ impl Routes {
         }
     }
 
-    pub(super) fn standing(&self, member: u64, key: Option<[u8; 32]>) -> Standing {
+    pub(super) fn peer_status(&self, member: u64, key: Option<[u8; 32]>) -> PeerStatus {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         match metrics.membership_config.get_node(&member) {
-            Some(node) if is_key(key, node.key) => Standing::Current,
-            Some(_) => Standing::Impostor,
-            None if member <= self.disk.member_id_max() => Standing::Removed,
-            None => Standing::Newer,
+            Some(node) if keys_match(key, node.key) => PeerStatus::Current,
+            Some(_) => PeerStatus::Impostor,
+            None if member <= self.disk.member_id_max() => PeerStatus::Removed,
+            None => PeerStatus::Newer,
         }
     }
 
     /// Called when a connection from `member` closes.
-    pub(super) fn ended(&self, member: u64) {
-        self.heard.ended(member);
+    pub(super) fn connection_closed(&self, member: u64) {
+        self.leader_contact.connection_closed(member);
     }
 
-    pub(super) async fn answer(&self, sender: u64, request: Request<Incoming>) -> Response<Body> {
+    pub(super) async fn handle(&self, sender: u64, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path().to_owned();
-        let remembered = request.headers().get(wire::HEARD);
-        let remembered = remembered.and_then(|number| number.to_str().ok()?.parse().ok());
+        let known_report = request.headers().get(wire::KNOWN_REPORT_HEADER);
+        let known_report = known_report.and_then(|number| number.to_str().ok()?.parse().ok());
         let body = match Limited::new(request.into_body(), BODY_MAX).collect().await {
             Ok(body) => body.to_bytes(),
-            Err(error) => return refusal(StatusCode::BAD_REQUEST, &error.to_string()),
+            Err(error) => return error_response(StatusCode::BAD_REQUEST, &error.to_string()),
         };
-        let answer = match path.as_str() {
+        let response = match path.as_str() {
             wire::REPORT => self.report(sender, &body).await,
-            path => match remembered {
-                Some(remembered) => self.consensus(path, remembered, sender, &body).await,
+            path => match known_report {
+                Some(known_report) => self.dispatch_rpc(path, known_report, sender, &body).await,
                 // Only builds of stored format 1 omit the header. They compute a different state
                 // from the same entries, so such a member must not lead this one.
-                None => Err(Refused(
+                None => Err(ErrorResponse(
                     StatusCode::UPGRADE_REQUIRED,
                     format!(
                         "member {sender} is too old for this cluster; upgrade aegis-updates there"
@@ -122,25 +122,31 @@ impl Routes {
                 )),
             },
         };
-        match answer {
+        match response {
             Ok(bytes) => Response::new(full(bytes)),
-            Err(Refused(status, reason)) => refusal(status, &reason),
+            Err(ErrorResponse(status, reason)) => error_response(status, &reason),
         }
     }
 
     /// Dispatches a Raft RPC. `known_report` is this member's highest report number that the sender
     /// has stored.
-    async fn consensus(&self, path: &str, remembered: u64, sender: u64, body: &[u8]) -> Answer {
-        self.takes_part(remembered)?;
+    async fn dispatch_rpc(
+        &self,
+        path: &str,
+        known_report: u64,
+        sender: u64,
+        body: &[u8],
+    ) -> HandlerResult {
+        self.check_participation(known_report)?;
         match path {
             wire::APPEND => self.append(sender, body).await,
             wire::VOTE => self.vote(sender, body).await,
             wire::PRE_VOTE => self.pre_vote(sender, body).await,
             wire::TRANSFER => self.transfer(sender, body).await,
-            wire::IMAGE_CHUNK => self.chunk(body).await,
-            wire::IMAGE_INSTALL => self.install(sender, body).await,
+            wire::SNAPSHOT_CHUNK => self.chunk(body).await,
+            wire::SNAPSHOT_INSTALL => self.install(sender, body).await,
             wire::READ_INDEX => self.read_index(body).await,
-            _ => Err(Refused(
+            _ => Err(ErrorResponse(
                 StatusCode::NOT_FOUND,
                 format!("this daemon version does not support the route {path}"),
             )),
@@ -152,25 +158,32 @@ impl Routes {
     ///
     /// A member that was restored from an old copy, or whose disk lost writes, could otherwise go
     /// back on votes and entries that it acknowledged. See `store::reports`.
-    fn takes_part(&self, remembered: u64) -> Result<(), Refused> {
-        if self.disk.recall(remembered).map_err(stopped)? {
+    fn check_participation(&self, known_report: u64) -> Result<(), ErrorResponse> {
+        if self
+            .disk
+            .check_outdated(known_report)
+            .map_err(unavailable)?
+        {
             self.participation.send_replace(Participation::Outdated);
         }
         let now = *self.participation.borrow();
         match now {
             Participation::Full => Ok(()),
-            Participation::Asking | Participation::Outdated => Err(stopped(now)),
+            Participation::Verifying | Participation::Outdated => Err(unavailable(now)),
         }
     }
 
-    async fn report(&self, sender: u64, body: &[u8]) -> Answer {
-        let wire::Report { number, addresses } = read(body)?;
+    async fn report(&self, sender: u64, body: &[u8]) -> HandlerResult {
+        let wire::ReportRequest { number, addresses } = read(body)?;
         for (id, address) in &addresses {
-            self.network.hear(*id, address, *id == sender);
+            self.network.record_address(*id, address, *id == sender);
         }
-        let known = self.disk.hear(sender, number).map_err(stopped)?;
+        let known = self
+            .disk
+            .record_peer_report(sender, number)
+            .map_err(unavailable)?;
         if known < number {
-            self.disk.sync().await.map_err(stopped)?;
+            self.disk.sync().await.map_err(unavailable)?;
         }
         let configured = self
             .raft
@@ -178,124 +191,136 @@ impl Routes {
             .borrow_watched()
             .membership_config
             .clone();
-        write(&wire::Remembered {
+        write(&wire::ReportResponse {
             number: known,
             whole: *self.participation.borrow() != Participation::Outdated,
-            configured: Configured::from(&*configured),
+            configured: MembershipRecord::from(&*configured),
         })
     }
 
-    async fn append(&self, sender: u64, body: &[u8]) -> Answer {
-        let ask: wire::AppendAsk = read(body)?;
-        own(sender, &ask.ballot)?;
-        self.reckon(sender, &ask.sent);
-        let leader = ask.ballot;
-        let answer = self
+    async fn append(&self, sender: u64, body: &[u8]) -> HandlerResult {
+        let request: wire::AppendRequest = read(body)?;
+        check_sender(sender, &request.ballot)?;
+        self.record_delay(sender, &request.sent);
+        let leader = request.ballot;
+        let response = self
             .raft
-            .append_entries(ask.try_into().map_err(malformed)?)
+            .append_entries(request.try_into().map_err(malformed)?)
             .await
-            .map_err(stopped)?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-            self.heard.mark(leader);
+            .map_err(unavailable)?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.leader_contact.record(leader);
         }
-        write(&wire::AppendAnswer::from(answer))
+        write(&wire::AppendResponse::from(response))
     }
 
     /// Passes this request's delay to the store, so that the append time of its entries reflects
     /// when they were sent.
-    fn reckon(&self, sender: u64, sent: &Stamp) {
+    fn record_delay(&self, sender: u64, sent: &SendTime) {
         let mut lateness = self.lateness.lock().unwrap_or_else(PoisonError::into_inner);
-        let late_ms = lateness.of(sender, sent, &self.disk.clock().now());
-        self.disk.arrives_late(late_ms);
+        let late_ms = lateness.estimate(sender, sent, &self.disk.clock().now());
+        self.disk.set_request_delay(late_ms);
     }
 
-    async fn vote(&self, sender: u64, body: &[u8]) -> Answer {
-        let ask: wire::VoteAsk = read(body)?;
-        own(sender, &ask.ballot)?;
-        let answer = self.raft.vote(ask.into()).await;
-        let answer = answer.map_err(stopped)?;
-        write(&wire::VoteAnswer::new(answer, self.disk.reported()))
+    async fn vote(&self, sender: u64, body: &[u8]) -> HandlerResult {
+        let request: wire::WireVoteRequest = read(body)?;
+        check_sender(sender, &request.ballot)?;
+        let response = self.raft.vote(request.into()).await;
+        let response = response.map_err(unavailable)?;
+        write(&wire::WireVoteResponse::new(
+            response,
+            self.disk.synced_report(),
+        ))
     }
 
-    async fn pre_vote(&self, sender: u64, body: &[u8]) -> Answer {
-        let ask: wire::VoteAsk = read(body)?;
-        own(sender, &ask.ballot)?;
-        let answer = self.raft.pre_vote(ask.into()).await;
-        let mut answer = wire::VoteAnswer::new(answer.map_err(stopped)?, 0);
+    async fn pre_vote(&self, sender: u64, body: &[u8]) -> HandlerResult {
+        let request: wire::WireVoteRequest = read(body)?;
+        check_sender(sender, &request.ballot)?;
+        let response = self.raft.pre_vote(request.into()).await;
+        let mut response = wire::WireVoteResponse::new(response.map_err(unavailable)?, 0);
         // Connect back to the candidate before granting a pre-vote. Members send their requests to
         // the leader, so a node that accepts no inbound connections must not be elected.
-        answer.granted = answer.granted && self.network.reaches(sender).await;
-        write(&answer)
+        response.granted = response.granted && self.network.can_connect(sender).await;
+        write(&response)
     }
 
-    async fn transfer(&self, sender: u64, body: &[u8]) -> Answer {
-        let ask: wire::TransferAsk = read(body)?;
-        own(sender, &ask.from)?;
-        let answer = self.raft.handle_transfer_leader(ask.into()).await;
-        write(&wire::TransferAnswer::from(answer.map_err(stopped)?))
+    async fn transfer(&self, sender: u64, body: &[u8]) -> HandlerResult {
+        let request: wire::TransferRequest = read(body)?;
+        check_sender(sender, &request.from)?;
+        let response = self.raft.handle_transfer_leader(request.into()).await;
+        write(&wire::TransferResponse::from(
+            response.map_err(unavailable)?,
+        ))
     }
 
-    async fn chunk(&self, body: &[u8]) -> Answer {
+    async fn chunk(&self, body: &[u8]) -> HandlerResult {
         let chunk: Chunk = read(body)?;
         let inbox = self.inbox.clone();
-        let taken = off_runtime(move || inbox.take(&chunk))
+        let written = run_blocking(move || inbox.write_chunk(&chunk))
             .await
-            .map_err(stopped)?;
+            .map_err(unavailable)?;
         // A full disk does not damage stored data, so it is not fatal. The sender retries.
-        let bytes =
-            taken.map_err(|error| Refused(StatusCode::INSUFFICIENT_STORAGE, error.to_string()))?;
-        write(&Received { bytes })
+        let bytes = written
+            .map_err(|error| ErrorResponse(StatusCode::INSUFFICIENT_STORAGE, error.to_string()))?;
+        write(&ChunkResponse { bytes })
     }
 
-    async fn install(&self, sender: u64, body: &[u8]) -> Answer {
-        let ask: wire::InstallAsk = read(body)?;
-        own(sender, &ask.ballot)?;
-        let meta = ImageMeta::try_from(ask.covered).map_err(malformed)?;
+    async fn install(&self, sender: u64, body: &[u8]) -> HandlerResult {
+        let request: wire::InstallRequest = read(body)?;
+        check_sender(sender, &request.ballot)?;
+        let meta = SnapshotMeta::try_from(request.covered).map_err(malformed)?;
         let inbox = self.inbox.clone();
-        let finished = off_runtime(move || inbox.finish(ask.sha256, ask.bytes))
+        let finished = run_blocking(move || inbox.finish(request.sha256, request.bytes))
             .await
-            .map_err(stopped)?;
-        let image = match finished {
-            Ok(image) => image,
-            Err(ReceiveError::Incomplete) => return write(&InstallAnswer::Incomplete),
-            Err(ReceiveError::Damaged) => return write(&InstallAnswer::Damaged),
-            Err(error) => return Err(Refused(StatusCode::INSUFFICIENT_STORAGE, error.to_string())),
+            .map_err(unavailable)?;
+        let snapshot_file = match finished {
+            Ok(snapshot_file) => snapshot_file,
+            Err(ReceiveError::Incomplete) => return write(&InstallResponse::Incomplete),
+            Err(ReceiveError::Damaged) => return write(&InstallResponse::Damaged),
+            Err(error) => {
+                return Err(ErrorResponse(
+                    StatusCode::INSUFFICIENT_STORAGE,
+                    error.to_string(),
+                ));
+            }
         };
         let snapshot = Snapshot {
             meta,
-            snapshot: image,
+            snapshot: snapshot_file,
         };
-        let answer = self
+        let response = self
             .raft
-            .install_full_snapshot(ask.ballot.into(), snapshot)
+            .install_full_snapshot(request.ballot.into(), snapshot)
             .await;
-        write(&InstallAnswer::Ballot(answer.map_err(stopped)?.vote.into()))
+        write(&InstallResponse::Ballot(
+            response.map_err(unavailable)?.vote.into(),
+        ))
     }
 
-    async fn read_index(&self, body: &[u8]) -> Answer {
-        let ask: wire::ReadIndexAsk = read(body)?;
-        let within = Duration::from_millis(ask.timeout_ms);
-        write(&read_point(&self.raft, within).await)
+    async fn read_index(&self, body: &[u8]) -> HandlerResult {
+        let request: wire::ReadIndexRequest = read(body)?;
+        let within = Duration::from_millis(request.timeout_ms);
+        write(&local_read_index(&self.raft, within).await)
     }
 }
 
 /// Confirms this member's leadership with a quorum and returns the index that a linearizable read
 /// must wait for.
-pub(crate) async fn read_point(raft: &Raft, within: Duration) -> ReadIndexAnswer {
+pub(crate) async fn local_read_index(raft: &Raft, within: Duration) -> ReadIndexResponse {
     match timeout(within, raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
-        Ok(Ok(linearizer)) => ReadIndexAnswer::At(linearizer.read_log_id().index()),
+        Ok(Ok(linearizer)) => ReadIndexResponse::At(linearizer.read_log_id().index()),
         Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => {
-            ReadIndexAnswer::NotLeader
+            ReadIndexResponse::NotLeader
         }
         Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) | Err(_) => {
-            ReadIndexAnswer::QuorumLost
+            ReadIndexResponse::QuorumLost
         }
-        Ok(Err(RaftError::Fatal(_))) => ReadIndexAnswer::NotLeader,
+        Ok(Err(RaftError::Fatal(_))) => ReadIndexResponse::NotLeader,
     }
 }
 
 /// Builds a plain-text error response.
-pub(super) fn refusal(status: StatusCode, reason: &str) -> Response<Body> {
+pub(super) fn error_response(status: StatusCode, reason: &str) -> Response<Body> {
     let mut response = Response::new(full(reason.as_bytes().to_vec()));
     *response.status_mut() = status;
     response
@@ -308,7 +333,7 @@ fn full(bytes: Vec<u8>) -> Body {
 }
 
 /// Rejects a request whose vote names a member other than the sender.
-fn own(sender: u64, ballot: &Ballot) -> Result<(), Refused> {
+fn check_sender(sender: u64, ballot: &VoteRecord) -> Result<(), ErrorResponse> {
     if ballot.node == sender {
         return Ok(());
     }
@@ -316,23 +341,23 @@ fn own(sender: u64, ballot: &Ballot) -> Result<(), Refused> {
         "member {sender} may not send requests on behalf of member {}",
         ballot.node
     );
-    Err(Refused(StatusCode::FORBIDDEN, reason))
+    Err(ErrorResponse(StatusCode::FORBIDDEN, reason))
 }
 
-fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refused> {
+fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, ErrorResponse> {
     decode("request", body).map_err(malformed)
 }
 
-fn write(answer: &impl Serialize) -> Answer {
-    encode(answer).map_err(stopped)
+fn write(response: &impl Serialize) -> HandlerResult {
+    encode(response).map_err(unavailable)
 }
 
-fn malformed(error: std::io::Error) -> Refused {
-    Refused(StatusCode::BAD_REQUEST, error.to_string())
+fn malformed(error: std::io::Error) -> ErrorResponse {
+    ErrorResponse(StatusCode::BAD_REQUEST, error.to_string())
 }
 
 /// Returns a 503 error: this member cannot serve the request now, and the sender should try
 /// another.
-fn stopped(error: impl std::fmt::Display) -> Refused {
-    Refused(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+fn unavailable(error: impl std::fmt::Display) -> ErrorResponse {
+    ErrorResponse(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }

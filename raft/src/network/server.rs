@@ -14,31 +14,31 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::channel::Acceptor;
-use super::routes::{Routes, Standing, refusal};
+use super::routes::{PeerStatus, Routes, error_response};
 use super::wire::{JOIN, PREFIX};
-use super::{Body, Handler, Joining, PeerIdentity};
+use super::{Body, Handler, JoinFilter, PeerIdentity};
 use crate::platform::{TcpListener, TcpStream};
 
 /// A connection is closed if the peer is too slow to complete the handshake or to send its request
 /// headers.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-const HEAD_MAX: Duration = Duration::from_secs(30);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Some member connections are rarely used. They stay open because a handshake costs more than an
 /// idle socket.
-const MEMBER_IDLE_MAX: Duration = Duration::from_secs(600);
+const MEMBER_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The connection limit, which bounds the sockets that a flood can consume. It is meant for
 /// connections that are still in the handshake or have no certificate. Established member
 /// connections are never closed to make room.
-const STRANGERS_MAX: usize = 1_024;
+const UNAUTHENTICATED_MAX: usize = 1_024;
 /// The delay after a failed `accept`, usually for lack of file descriptors. It prevents a busy
 /// loop.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Authorizes requests and dispatches them to the Raft routes or the application's handler.
-pub(crate) struct Doors {
+pub(crate) struct Router {
     pub(super) routes: Routes,
     pub(super) handler: Handler,
-    pub(super) joining: Joining,
+    pub(super) joining: JoinFilter,
     pub(super) cluster: String,
 }
 
@@ -46,10 +46,10 @@ pub(crate) struct Doors {
 pub(crate) async fn serve(
     listener: TcpListener,
     acceptor: Acceptor,
-    doors: Arc<Doors>,
+    router: Arc<Router>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
+    let permits = Arc::new(Semaphore::new(UNAUTHENTICATED_MAX));
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -61,37 +61,42 @@ pub(crate) async fn serve(
         match accepted {
             Ok((stream, _)) => {
                 // At the limit, close the new connection without reading from it.
-                if let Ok(permit) = strangers.clone().try_acquire_owned() {
-                    connections.spawn(connection(acceptor.clone(), stream, doors.clone(), permit));
+                if let Ok(permit) = permits.clone().try_acquire_owned() {
+                    connections.spawn(serve_connection(
+                        acceptor.clone(),
+                        stream,
+                        router.clone(),
+                        permit,
+                    ));
                 }
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a peer connection");
-                sleep(ACCEPT_REST).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
     connections.shutdown().await;
 }
 
-async fn connection(
+async fn serve_connection(
     acceptor: Acceptor,
     stream: TcpStream,
-    doors: Arc<Doors>,
+    router: Arc<Router>,
     permit: OwnedSemaphorePermit,
 ) {
-    let accepted = timeout(HANDSHAKE_MAX, acceptor.accept(stream, &doors.cluster)).await;
+    let accepted = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream, &router.cluster)).await;
     let Ok(Ok((stream, Some((identity, key)), trust))) = accepted else {
         return;
     };
     let (permit, idle_max) = match identity {
-        PeerIdentity::Anonymous => (Some(permit), HEAD_MAX),
-        PeerIdentity::Member(_) => (None, MEMBER_IDLE_MAX),
+        PeerIdentity::Anonymous => (Some(permit), HEADER_TIMEOUT),
+        PeerIdentity::Member(_) => (None, MEMBER_IDLE_TIMEOUT),
     };
-    let asked = doors.clone();
+    let service_router = router.clone();
     let service = service_fn(move |request| {
-        let doors = asked.clone();
-        async move { Ok::<_, std::convert::Infallible>(doors.answer(identity, key, request).await) }
+        let router = service_router.clone();
+        async move { Ok::<_, std::convert::Infallible>(router.dispatch(identity, key, request).await) }
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -99,22 +104,22 @@ async fn connection(
         .serve_connection(TokioIo::new(stream), service);
     let served = tokio::select! {
         served = served => served,
-        () = trust.ended() => {
+        () = trust.revoked() => {
             tracing::info!(%identity, "closed a peer connection because its CA is no longer trusted");
             return;
         }
     };
     drop(permit);
     if let PeerIdentity::Member(member) = identity {
-        doors.routes.ended(member);
+        router.routes.connection_closed(member);
     }
     if let Err(error) = served {
         tracing::debug!(%error, %identity, "a peer connection closed with an error");
     }
 }
 
-impl Doors {
-    async fn answer(
+impl Router {
+    async fn dispatch(
         &self,
         identity: PeerIdentity,
         key: Option<[u8; 32]>,
@@ -126,7 +131,7 @@ impl Doors {
                 return (self.handler)(identity, request).await;
             }
             PeerIdentity::Anonymous => {
-                return refusal(
+                return error_response(
                     StatusCode::FORBIDDEN,
                     "a peer without a certificate may only send join requests",
                 );
@@ -134,32 +139,32 @@ impl Doors {
             PeerIdentity::Member(member) => member,
         };
         let raft = path.starts_with(PREFIX);
-        let admitted = match self.routes.standing(member, key) {
-            Standing::Current => true,
-            Standing::Impostor => {
+        let admitted = match self.routes.peer_status(member, key) {
+            PeerStatus::Current => true,
+            PeerStatus::Impostor => {
                 tracing::error!(
                     member,
                     "rejected a peer whose key does not match the member that it claims to be"
                 );
-                return refusal(
+                return error_response(
                     StatusCode::FORBIDDEN,
                     "the key does not match the one that this member joined with",
                 );
             }
-            Standing::Removed => false,
+            PeerStatus::Removed => false,
             // The peer has a certificate for this cluster and an ID above all known ones, so it was
             // admitted by entries that this member has not received yet.
-            Standing::Newer => raft || path == JOIN || (self.joining)(member),
+            PeerStatus::Newer => raft || path == JOIN || (self.joining)(member),
         };
         if !admitted {
             tracing::warn!(member, path, "rejected a peer that is not a member");
-            return refusal(
+            return error_response(
                 StatusCode::FORBIDDEN,
                 "not a member of this cluster; if this host was removed, run `aegis-updates node leave` on it and join again",
             );
         }
         if raft {
-            self.routes.answer(member, request).await
+            self.routes.handle(member, request).await
         } else {
             (self.handler)(identity, request).await
         }

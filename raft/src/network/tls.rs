@@ -16,29 +16,31 @@ use rustls::{
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
-use crate::pki::{self, Credentials, fingerprint_of, named_by};
+use crate::pki::{self, Credentials, fingerprint_of, parse_identity};
 
 /// The client and server TLS configurations for one member's credentials.
 #[cfg_attr(
     feature = "replay",
     expect(dead_code, reason = "there each end is believed, and no TLS is spoken")
 )]
-pub(super) struct Configurations {
+pub(super) struct TlsConfigs {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
     /// Verifies client certificates. Also used to recheck open connections after the CAs change.
-    pub(super) callers: Arc<dyn ClientCertVerifier>,
+    pub(super) client_verifier: Arc<dyn ClientCertVerifier>,
 }
 
-pub(super) fn configurations(
+pub(super) fn member_configs(
     credentials: &Credentials,
     anonymous: bool,
-) -> Result<Configurations, pki::Error> {
+) -> Result<TlsConfigs, pki::Error> {
     let authorities = certificates(&credentials.authority_pem)?;
     let mut chain = certificates(&credentials.certificate_pem)?;
     // A joining host knows only the CA's fingerprint, so send the CA certificate in the chain.
     chain.extend(authorities.iter().cloned());
-    let key = || PrivateKeyDer::from_pem_slice(credentials.key_pem.as_bytes()).map_err(unusable);
+    let key = || {
+        PrivateKeyDer::from_pem_slice(credentials.key_pem.as_bytes()).map_err(invalid_certificates)
+    };
     let roots = Arc::new(roots_of(authorities)?);
     let provider = Arc::new(aws_lc_rs::default_provider());
 
@@ -48,43 +50,43 @@ pub(super) fn configurations(
     } else {
         clients
     };
-    let clients = clients.build().map_err(unusable)?;
+    let clients = clients.build().map_err(invalid_certificates)?;
     let server = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
-        .map_err(unusable)?
+        .map_err(invalid_certificates)?
         .with_client_cert_verifier(clients.clone())
         .with_single_cert(chain.clone(), key()?)
-        .map_err(unusable)?;
+        .map_err(invalid_certificates)?;
 
-    let servers = Arc::new(ServedByMember {
-        trust: Trust::Roots(roots),
+    let servers = Arc::new(MemberCertVerifier {
+        trust: TrustAnchor::Roots(roots),
         provider: provider.clone(),
     });
     let client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
-        .map_err(unusable)?
+        .map_err(invalid_certificates)?
         .dangerous()
         .with_custom_certificate_verifier(servers)
         .with_client_auth_cert(chain, key()?)
-        .map_err(unusable)?;
-    Ok(Configurations {
+        .map_err(invalid_certificates)?;
+    Ok(TlsConfigs {
         client: Arc::new(client),
         server: Arc::new(server),
-        callers: clients,
+        client_verifier: clients,
     })
 }
 
 /// Returns the client configuration for a joining host, which has a join token but no certificate.
 /// It trusts only a member whose chain ends in the CA with this fingerprint.
-pub(super) fn joining(fingerprint: [u8; 32]) -> Result<Arc<ClientConfig>, pki::Error> {
+pub(super) fn join_config(fingerprint: [u8; 32]) -> Result<Arc<ClientConfig>, pki::Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
-    let servers = ServedByMember {
-        trust: Trust::Fingerprint(fingerprint),
+    let servers = MemberCertVerifier {
+        trust: TrustAnchor::Fingerprint(fingerprint),
         provider: provider.clone(),
     };
     let client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
-        .map_err(unusable)?
+        .map_err(invalid_certificates)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(servers))
         .with_no_client_auth();
@@ -94,18 +96,18 @@ pub(super) fn joining(fingerprint: [u8; 32]) -> Result<Arc<ClientConfig>, pki::E
 /// Verifies the server's chain and that its certificate names a member. It ignores the host name,
 /// because members are identified by ID. The caller must check the ID after the handshake.
 #[derive(Debug)]
-struct ServedByMember {
-    trust: Trust,
+struct MemberCertVerifier {
+    trust: TrustAnchor,
     provider: Arc<CryptoProvider>,
 }
 
 #[derive(Debug)]
-enum Trust {
+enum TrustAnchor {
     Roots(Arc<RootCertStore>),
     Fingerprint([u8; 32]),
 }
 
-impl Trust {
+impl TrustAnchor {
     /// Adds a remedy to the error for a joining host, where an operator reads it. Errors between
     /// members are unchanged.
     fn explain(&self, error: Error) -> Error {
@@ -119,7 +121,7 @@ impl Trust {
     }
 }
 
-impl ServerCertVerifier for ServedByMember {
+impl ServerCertVerifier for MemberCertVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -129,8 +131,8 @@ impl ServerCertVerifier for ServedByMember {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let roots = match &self.trust {
-            Trust::Roots(roots) => roots.clone(),
-            Trust::Fingerprint(expected) => {
+            TrustAnchor::Roots(roots) => roots.clone(),
+            TrustAnchor::Fingerprint(expected) => {
                 let root = intermediates
                     .iter()
                     .find(|sent| fingerprint_of(sent) == *expected);
@@ -151,7 +153,7 @@ impl ServerCertVerifier for ServedByMember {
             algorithms,
         );
         signed.map_err(|error| self.trust.explain(error))?;
-        named_by(end_entity).ok_or(CertificateError::ApplicationVerificationFailure)?;
+        parse_identity(end_entity).ok_or(CertificateError::ApplicationVerificationFailure)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -184,7 +186,7 @@ impl ServerCertVerifier for ServedByMember {
 
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, pki::Error> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let found = found.map_err(unusable)?;
+    let found = found.map_err(invalid_certificates)?;
     if found.is_empty() {
         return Err(pki::Error(
             "no certificate found in the PEM data".to_owned(),
@@ -196,11 +198,11 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, pki::Error> {
 fn roots_of(authorities: Vec<CertificateDer<'static>>) -> Result<RootCertStore, pki::Error> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
-        roots.add(authority).map_err(unusable)?;
+        roots.add(authority).map_err(invalid_certificates)?;
     }
     Ok(roots)
 }
 
-fn unusable(error: impl std::fmt::Display) -> pki::Error {
+fn invalid_certificates(error: impl std::fmt::Display) -> pki::Error {
     pki::Error(format!("invalid certificates: {error}"))
 }

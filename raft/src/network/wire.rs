@@ -12,8 +12,10 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::lateness::Stamp;
-use crate::types::{Ballot, Configured, Covered, LogId, Position, Record, Types};
+use super::lateness::SendTime;
+use crate::types::{
+    EntryRecord, LogId, LogIdRecord, MembershipRecord, SnapshotMetaRecord, Types, VoteRecord,
+};
 
 /// Paths with this prefix are reserved for Raft and never reach the application's handler.
 pub(super) const PREFIX: &str = "/raft/";
@@ -21,91 +23,91 @@ pub(super) const VOTE: &str = "/raft/v1/vote";
 pub(super) const PRE_VOTE: &str = "/raft/v1/pre-vote";
 pub(super) const APPEND: &str = "/raft/v1/append";
 pub(super) const TRANSFER: &str = "/raft/v1/transfer-leader";
-pub(super) const IMAGE_CHUNK: &str = "/raft/v1/image/chunk";
-pub(super) const IMAGE_INSTALL: &str = "/raft/v1/image/install";
+pub(super) const SNAPSHOT_CHUNK: &str = "/raft/v1/image/chunk";
+pub(super) const SNAPSHOT_INSTALL: &str = "/raft/v1/image/install";
 pub(super) const READ_INDEX: &str = "/raft/v1/read-index";
 pub(super) const REPORT: &str = "/raft/v1/report";
 /// A header on every request. It holds the receiver's highest report number that the sender has
 /// stored (see `store::reports`).
-pub(super) const HEARD: &str = "x-heard";
+pub(super) const KNOWN_REPORT_HEADER: &str = "x-heard";
 /// The only path that a peer without a certificate may call.
 pub const JOIN: &str = "/join";
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct VoteAsk {
-    pub(super) ballot: Ballot,
-    last: Option<Position>,
+pub(super) struct WireVoteRequest {
+    pub(super) ballot: VoteRecord,
+    last: Option<LogIdRecord>,
     /// The leader authorized this election, so a voter ignores its leader lease. Released daemons cannot decode a vote
     /// request without this field.
     leadership_transfer: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct VoteAnswer {
-    ballot: Ballot,
+pub(super) struct WireVoteResponse {
+    ballot: VoteRecord,
     pub(super) granted: bool,
-    last: Option<Position>,
+    last: Option<LogIdRecord>,
     /// The report number that the voter stored together with this vote.
     pub(super) report: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct AppendAsk {
-    pub(super) ballot: Ballot,
-    previous: Option<Position>,
-    records: Vec<Record>,
-    committed: Option<Position>,
+pub(super) struct AppendRequest {
+    pub(super) ballot: VoteRecord,
+    previous: Option<LogIdRecord>,
+    records: Vec<EntryRecord>,
+    committed: Option<LogIdRecord>,
     /// The leader's clock when it sent the request. See `lateness`.
-    pub(super) sent: Stamp,
+    pub(super) sent: SendTime,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum AppendAnswer {
+pub(super) enum AppendResponse {
     Success,
-    Partial(Option<Position>),
+    Partial(Option<LogIdRecord>),
     Conflict,
-    Higher(Ballot),
+    Higher(VoteRecord),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct TransferAsk {
-    pub(super) from: Ballot,
+pub(super) struct TransferRequest {
+    pub(super) from: VoteRecord,
     to: u64,
-    last: Option<Position>,
+    last: Option<LogIdRecord>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum TransferAnswer {
+pub(super) enum TransferResponse {
     Permitted,
     VoteChanged {
-        expected: Ballot,
-        actual: Ballot,
+        expected: VoteRecord,
+        actual: VoteRecord,
     },
     NotFlushed {
-        expected: Option<Position>,
-        actual: Option<Position>,
+        expected: Option<LogIdRecord>,
+        actual: Option<LogIdRecord>,
     },
 }
 
 /// The number of snapshot bytes that the receiver has so far.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Received {
+pub(super) struct ChunkResponse {
     pub(super) bytes: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct InstallAsk {
-    pub(super) ballot: Ballot,
-    pub(super) covered: Covered,
+pub(super) struct InstallRequest {
+    pub(super) ballot: VoteRecord,
+    pub(super) covered: SnapshotMetaRecord,
     pub(super) sha256: [u8; 32],
     pub(super) bytes: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum InstallAnswer {
+pub(super) enum InstallResponse {
     /// The receiver's vote. The snapshot was installed unless this is higher than the sender's
     /// vote.
-    Ballot(Ballot),
+    Ballot(VoteRecord),
     /// Some of the snapshot has not been received.
     Incomplete,
     /// The received snapshot is malformed or has the wrong checksum.
@@ -113,13 +115,13 @@ pub(super) enum InstallAnswer {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct ReadIndexAsk {
+pub(super) struct ReadIndexRequest {
     pub(super) timeout_ms: u64,
 }
 
 /// A progress report, which lets peers detect a restored store. See `store::reports`.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Report {
+pub(super) struct ReportRequest {
     pub(super) number: u64,
     /// The sender's own address, and the address changes announced to it. Relaying them lets two
     /// members that both moved find each other.
@@ -128,38 +130,38 @@ pub(super) struct Report {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Remembered {
+pub(crate) struct ReportResponse {
     /// The requester's highest report number that the responder had before this request.
     pub(crate) number: u64,
     /// False if the responder's own store is outdated, in which case the response does not count
     /// toward a majority.
     pub(crate) whole: bool,
     /// The responder's membership, which may have changed while the requester was offline.
-    pub(crate) configured: Configured,
+    pub(crate) configured: MembershipRecord,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum ReadIndexAnswer {
+pub(crate) enum ReadIndexResponse {
     At(u64),
     NotLeader,
     QuorumLost,
 }
 
-fn position(id: Option<LogId>) -> Option<Position> {
-    id.map(Position::from)
+fn position(id: Option<LogId>) -> Option<LogIdRecord> {
+    id.map(LogIdRecord::from)
 }
 
-fn log_id(at: Option<Position>) -> Option<LogId> {
+fn log_id(at: Option<LogIdRecord>) -> Option<LogId> {
     at.map(LogId::from)
 }
 
-impl From<VoteRequest<Types>> for VoteAsk {
-    fn from(ask: VoteRequest<Types>) -> Self {
+impl From<VoteRequest<Types>> for WireVoteRequest {
+    fn from(request: VoteRequest<Types>) -> Self {
         let VoteRequest {
             vote,
             last_log_id,
             leadership_transfer,
-        } = ask;
+        } = request;
         Self {
             ballot: vote.into(),
             last: position(last_log_id),
@@ -168,13 +170,13 @@ impl From<VoteRequest<Types>> for VoteAsk {
     }
 }
 
-impl From<VoteAsk> for VoteRequest<Types> {
-    fn from(ask: VoteAsk) -> Self {
-        let VoteAsk {
+impl From<WireVoteRequest> for VoteRequest<Types> {
+    fn from(request: WireVoteRequest) -> Self {
+        let WireVoteRequest {
             ballot,
             last,
             leadership_transfer,
-        } = ask;
+        } = request;
         Self {
             vote: ballot.into(),
             last_log_id: log_id(last),
@@ -183,13 +185,13 @@ impl From<VoteAsk> for VoteRequest<Types> {
     }
 }
 
-impl VoteAnswer {
-    pub(super) fn new(answer: VoteResponse<Types>, report: u64) -> Self {
+impl WireVoteResponse {
+    pub(super) fn new(response: VoteResponse<Types>, report: u64) -> Self {
         let VoteResponse {
             vote,
             vote_granted,
             last_log_id,
-        } = answer;
+        } = response;
         Self {
             ballot: vote.into(),
             granted: vote_granted,
@@ -199,14 +201,14 @@ impl VoteAnswer {
     }
 }
 
-impl From<VoteAnswer> for VoteResponse<Types> {
-    fn from(answer: VoteAnswer) -> Self {
-        let VoteAnswer {
+impl From<WireVoteResponse> for VoteResponse<Types> {
+    fn from(response: WireVoteResponse) -> Self {
+        let WireVoteResponse {
             ballot,
             granted,
             last,
             report: _,
-        } = answer;
+        } = response;
         Self {
             vote: ballot.into(),
             vote_granted: granted,
@@ -215,35 +217,35 @@ impl From<VoteAnswer> for VoteResponse<Types> {
     }
 }
 
-impl AppendAsk {
-    pub(super) fn new(ask: AppendEntriesRequest<Types>, sent: Stamp) -> Self {
+impl AppendRequest {
+    pub(super) fn new(request: AppendEntriesRequest<Types>, sent: SendTime) -> Self {
         let AppendEntriesRequest {
             vote,
             prev_log_id,
             entries,
             leader_commit,
-        } = ask;
+        } = request;
         Self {
             ballot: vote.into(),
             previous: position(prev_log_id),
-            records: entries.into_iter().map(Record::from).collect(),
+            records: entries.into_iter().map(EntryRecord::from).collect(),
             committed: position(leader_commit),
             sent,
         }
     }
 }
 
-impl TryFrom<AppendAsk> for AppendEntriesRequest<Types> {
+impl TryFrom<AppendRequest> for AppendEntriesRequest<Types> {
     type Error = std::io::Error;
 
-    fn try_from(ask: AppendAsk) -> std::io::Result<Self> {
-        let AppendAsk {
+    fn try_from(request: AppendRequest) -> std::io::Result<Self> {
+        let AppendRequest {
             ballot,
             previous,
             records,
             committed,
             sent: _,
-        } = ask;
+        } = request;
         Ok(Self {
             vote: ballot.into(),
             prev_log_id: log_id(previous),
@@ -256,9 +258,9 @@ impl TryFrom<AppendAsk> for AppendEntriesRequest<Types> {
     }
 }
 
-impl From<AppendEntriesResponse<Types>> for AppendAnswer {
-    fn from(answer: AppendEntriesResponse<Types>) -> Self {
-        match answer {
+impl From<AppendEntriesResponse<Types>> for AppendResponse {
+    fn from(response: AppendEntriesResponse<Types>) -> Self {
+        match response {
             AppendEntriesResponse::Success => Self::Success,
             AppendEntriesResponse::PartialSuccess(upto) => Self::Partial(position(upto)),
             AppendEntriesResponse::Conflict => Self::Conflict,
@@ -267,36 +269,36 @@ impl From<AppendEntriesResponse<Types>> for AppendAnswer {
     }
 }
 
-impl From<AppendAnswer> for AppendEntriesResponse<Types> {
-    fn from(answer: AppendAnswer) -> Self {
-        match answer {
-            AppendAnswer::Success => Self::Success,
-            AppendAnswer::Partial(upto) => Self::PartialSuccess(log_id(upto)),
-            AppendAnswer::Conflict => Self::Conflict,
-            AppendAnswer::Higher(ballot) => Self::HigherVote(ballot.into()),
+impl From<AppendResponse> for AppendEntriesResponse<Types> {
+    fn from(response: AppendResponse) -> Self {
+        match response {
+            AppendResponse::Success => Self::Success,
+            AppendResponse::Partial(upto) => Self::PartialSuccess(log_id(upto)),
+            AppendResponse::Conflict => Self::Conflict,
+            AppendResponse::Higher(ballot) => Self::HigherVote(ballot.into()),
         }
     }
 }
 
-impl From<TransferLeaderRequest<Types>> for TransferAsk {
-    fn from(ask: TransferLeaderRequest<Types>) -> Self {
+impl From<TransferLeaderRequest<Types>> for TransferRequest {
+    fn from(request: TransferLeaderRequest<Types>) -> Self {
         Self {
-            from: (*ask.from_leader()).into(),
-            to: *ask.to_node_id(),
-            last: position(ask.last_log_id().copied()),
+            from: (*request.from_leader()).into(),
+            to: *request.to_node_id(),
+            last: position(request.last_log_id().copied()),
         }
     }
 }
 
-impl From<TransferAsk> for TransferLeaderRequest<Types> {
-    fn from(ask: TransferAsk) -> Self {
-        Self::new(ask.from.into(), ask.to, log_id(ask.last))
+impl From<TransferRequest> for TransferLeaderRequest<Types> {
+    fn from(request: TransferRequest) -> Self {
+        Self::new(request.from.into(), request.to, log_id(request.last))
     }
 }
 
-impl From<TransferLeaderResponse<Types>> for TransferAnswer {
-    fn from(answer: TransferLeaderResponse<Types>) -> Self {
-        match answer {
+impl From<TransferLeaderResponse<Types>> for TransferResponse {
+    fn from(response: TransferLeaderResponse<Types>) -> Self {
+        match response {
             Ok(()) => Self::Permitted,
             Err(TransferLeaderError::VoteChanged { expected, actual }) => Self::VoteChanged {
                 expected: expected.into(),
@@ -310,17 +312,17 @@ impl From<TransferLeaderResponse<Types>> for TransferAnswer {
     }
 }
 
-impl From<TransferAnswer> for TransferLeaderResponse<Types> {
-    fn from(answer: TransferAnswer) -> Self {
-        match answer {
-            TransferAnswer::Permitted => Ok(()),
-            TransferAnswer::VoteChanged { expected, actual } => {
+impl From<TransferResponse> for TransferLeaderResponse<Types> {
+    fn from(response: TransferResponse) -> Self {
+        match response {
+            TransferResponse::Permitted => Ok(()),
+            TransferResponse::VoteChanged { expected, actual } => {
                 Err(TransferLeaderError::VoteChanged {
                     expected: expected.into(),
                     actual: actual.into(),
                 })
             }
-            TransferAnswer::NotFlushed { expected, actual } => {
+            TransferResponse::NotFlushed { expected, actual } => {
                 Err(TransferLeaderError::LogNotFlushed {
                     expected: log_id(expected),
                     actual: log_id(actual),
@@ -347,7 +349,7 @@ mod tests {
                 leadership_transfer,
                 ..VoteRequest::new(Vote::new(2, 1), None)
             };
-            let bytes = encode(&VoteAsk::from(request)).unwrap();
+            let bytes = encode(&WireVoteRequest::from(request)).unwrap();
             let released: Released = decode("vote request", &bytes).unwrap();
             assert_eq!(released.leadership_transfer, leadership_transfer);
         }

@@ -20,7 +20,7 @@ impl Credentials {
     /// one.
     pub fn issuer(&self) -> Option<[u8; 32]> {
         let until = expiry(&self.certificate_pem)?;
-        let authorities = blocks(&self.authority_pem);
+        let authorities = pem_blocks(&self.authority_pem);
         let signed = |authority: &&String| is_signed_by(&self.certificate_pem, authority, until);
         fingerprint(authorities.iter().find(signed)?).ok()
     }
@@ -32,7 +32,7 @@ impl Credentials {
 
     /// Returns the PEM certificate of the trusted CA with this fingerprint.
     pub fn trusted(&self, authority: [u8; 32]) -> Option<String> {
-        let mut authorities = blocks(&self.authority_pem).into_iter();
+        let mut authorities = pem_blocks(&self.authority_pem).into_iter();
         authorities.find(|known| fingerprint(known) == Ok(authority))
     }
 }
@@ -81,8 +81,8 @@ pub fn expiry(certificate_pem: &str) -> Option<SystemTime> {
 }
 
 /// Splits `pem` into its blocks and discards any text between them.
-pub(super) fn blocks(pem: &str) -> Vec<String> {
-    let mut blocks = Vec::new();
+pub(super) fn pem_blocks(pem: &str) -> Vec<String> {
+    let mut pem_blocks = Vec::new();
     let mut block = String::new();
     for line in pem.lines().map(str::trim_end) {
         if line.starts_with(BLOCK_BEGINS) {
@@ -91,8 +91,8 @@ pub(super) fn blocks(pem: &str) -> Vec<String> {
         block.push_str(line);
         block.push('\n');
         if line.starts_with(BLOCK_ENDS) {
-            blocks.push(std::mem::take(&mut block));
+            pem_blocks.push(std::mem::take(&mut block));
         }
     }
-    blocks
+    pem_blocks
 }

@@ -26,19 +26,19 @@ pub(super) fn read_required(path: &Path) -> Result<String, Error> {
 /// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the
 /// directory.
 pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), Error> {
-    let aside = path.with_extension("new");
+    let temp_path = path.with_extension("new");
     let written = (|| {
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(true)
             .mode(0o600)
-            .open(&aside)?;
+            .open(&temp_path)?;
         file.write_all(bytes)?;
         fail_point("pki.written");
         sync_file(&file)?;
         fail_point("pki.synced");
-        fs::rename(&aside, path)?;
+        fs::rename(&temp_path, path)?;
         fail_point("pki.renamed");
         sync_directory(path.parent().unwrap_or(Path::new(".")))
     })();

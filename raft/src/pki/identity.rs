@@ -11,26 +11,26 @@ const SCHEME: &str = "aegis-updates://";
 
 /// The cluster, member ID and key that identify a certificate's holder.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Named {
+pub(crate) struct CertIdentity {
     pub(crate) cluster: String,
     pub(crate) member: u64,
     /// The SHA-256 of the public key, if known.
     pub(crate) key: Option<[u8; 32]>,
 }
 
-impl Named {
-    pub(crate) fn is(&self, expected: &Self) -> bool {
+impl CertIdentity {
+    pub(crate) fn matches(&self, expected: &Self) -> bool {
         let named = (&self.cluster, self.member) == (&expected.cluster, expected.member);
-        named && is_key(self.key, expected.key)
+        named && keys_match(self.key, expected.key)
     }
 }
 
 /// Returns whether the keys match, or true if either is unknown. Simulated peers present no key,
 /// and members in tests may have none in the membership.
-pub(crate) fn is_key(shown: Option<[u8; 32]>, expected: Option<[u8; 32]>) -> bool {
-    shown
+pub(crate) fn keys_match(presented: Option<[u8; 32]>, expected: Option<[u8; 32]>) -> bool {
+    presented
         .zip(expected)
-        .is_none_or(|(shown, expected)| shown == expected)
+        .is_none_or(|(presented, expected)| presented == expected)
 }
 
 pub(crate) fn uri(cluster: &str, member: u64) -> String {
@@ -39,7 +39,7 @@ pub(crate) fn uri(cluster: &str, member: u64) -> String {
 
 /// Extracts the identity from a certificate that has already been verified. Returns `None` unless
 /// it contains exactly one.
-pub(crate) fn named_by(certificate: &CertificateDer<'_>) -> Option<Named> {
+pub(crate) fn parse_identity(certificate: &CertificateDer<'_>) -> Option<CertIdentity> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let names = certificate.subject_alternative_name().ok()??;
     let mut uris = names
@@ -55,14 +55,14 @@ pub(crate) fn named_by(certificate: &CertificateDer<'_>) -> Option<Named> {
         return None;
     }
     let (cluster, member) = only.split_once('/')?;
-    Some(Named {
+    Some(CertIdentity {
         cluster: cluster.to_owned(),
         member: member.parse().ok()?,
         key: Some(Sha256::digest(certificate.public_key().raw).into()),
     })
 }
 
-impl fmt::Display for Named {
+impl fmt::Display for CertIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "member {} of cluster {}", self.member, self.cluster)
     }

@@ -29,13 +29,13 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 
 pub use self::chain::{expiry, is_signed_by, is_valid_at};
-pub(crate) use self::identity::{Named, is_key, named_by};
+pub(crate) use self::identity::{CertIdentity, keys_match, parse_identity};
 
 /// Ten years. A cluster outlives the team that created it, so rotating the CA should be a
 /// deliberate step that no expiry date forces.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// Certificates are backdated by this much to tolerate clock skew between hosts.
-const BACKDATED: Duration = Duration::from_secs(3_600);
+const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(3_600);
 
 /// The certificates of the CAs that this host trusts.
 const AUTHORITY_CERTIFICATE: &str = "ca.pem";
@@ -83,7 +83,7 @@ impl Authority {
         );
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.not_before = (now - BACKDATED).into();
+        params.not_before = (now - CLOCK_SKEW_ALLOWANCE).into();
         params.not_after = (now + AUTHORITY_LIFETIME).into();
         let certificate = params
             .self_signed(&key)
@@ -96,9 +96,9 @@ impl Authority {
 
     /// Imports an existing CA, whose key every voter will then hold. Fails unless a test
     /// certificate issued by it verifies at `now`.
-    pub fn given(certificate_pem: &str, key_pem: &str, now: SystemTime) -> Result<Self, Error> {
+    pub fn import(certificate_pem: &str, key_pem: &str, now: SystemTime) -> Result<Self, Error> {
         let key = KeyPair::from_pem(key_pem).map_err(failed("parse the CA key"))?;
-        let blocks = chain::blocks(certificate_pem);
+        let blocks = chain::pem_blocks(certificate_pem);
         let [certificate_pem] = blocks.as_slice() else {
             let found = blocks.len();
             return Err(Error(format!(
@@ -122,8 +122,10 @@ impl Authority {
             key_pem: key.serialize_pem(),
         };
         let request = Request::create()?;
-        let tried = given.issue(&request.csr_pem, "given", 1, &[], now)?;
-        if !is_signed_by(&tried, certificate_pem, now) || !is_valid_at(certificate_pem, now) {
+        let test_certificate = given.issue(&request.csr_pem, "given", 1, &[], now)?;
+        if !is_signed_by(&test_certificate, certificate_pem, now)
+            || !is_valid_at(certificate_pem, now)
+        {
             let why = "certificates signed by this CA fail verification; check that it is currently valid";
             return Err(Error(why.to_owned()));
         }
@@ -160,7 +162,7 @@ impl Authority {
         // Start no later than the CA certificate. A host whose clock accepts the CA then also
         // accepts every certificate that it issued.
         let (since, until) = chain::validity(&self.certificate_pem)?;
-        params.not_before = since.min(now - BACKDATED).into();
+        params.not_before = since.min(now - CLOCK_SKEW_ALLOWANCE).into();
         // Expire together with the CA. Access is revoked by removing the member, whose ID is never
         // reused. An earlier expiry would only take the cluster down.
         params.not_after = until.into();
@@ -174,7 +176,7 @@ impl Authority {
     /// Loads the CAs whose keys this host holds. A voter has one, or two during a CA rotation.
     pub fn load(dir: &Path) -> Result<Vec<Self>, Error> {
         let text = files::read(&dir.join(AUTHORITY_KEYS))?.unwrap_or_default();
-        let pairs = chain::blocks(&text);
+        let pairs = chain::pem_blocks(&text);
         let pairs = pairs.chunks_exact(2).filter_map(|pair| match pair {
             [certificate_pem, key_pem] => Some(Self {
                 certificate_pem: certificate_pem.clone(),
@@ -203,7 +205,7 @@ impl Request {
 
     /// Creates a signing request for a member's existing key, so that it keeps its identity with a
     /// new certificate.
-    pub fn again(credentials: &Credentials) -> Result<Self, Error> {
+    pub fn for_existing_key(credentials: &Credentials) -> Result<Self, Error> {
         let key = KeyPair::from_pem(&credentials.key_pem);
         Self::for_key(&key.map_err(failed("parse the member key"))?)
     }
@@ -267,7 +269,7 @@ pub fn fingerprint(authority_pem: &str) -> Result<[u8; 32], Error> {
 
 /// Returns the SHA-256 of the public key in a signing request. The hash identifies the member
 /// permanently.
-pub fn public_key(csr_pem: &str) -> Result<[u8; 32], Error> {
+pub fn public_key_hash(csr_pem: &str) -> Result<[u8; 32], Error> {
     let request = CertificateSigningRequestDer::from_pem_slice(csr_pem.as_bytes())
         .map_err(failed("parse the signing request"))?;
     let (_, request) = X509CertificationRequest::from_der(&request)

@@ -11,29 +11,29 @@ use tempfile::TempDir;
 
 use super::chain::validity;
 use super::{
-    Authority, Credentials, Named, Request, fingerprint, is_signed_by, is_valid_at, named_by,
-    public_key,
+    Authority, CertIdentity, Credentials, Request, fingerprint, is_signed_by, is_valid_at,
+    parse_identity, public_key_hash,
 };
 
-fn someday() -> SystemTime {
+fn fixed_time() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000)
 }
 
 #[test]
-fn the_ca_decides_what_a_certificate_says() {
-    let authority = Authority::create("paper", someday()).unwrap();
+fn issued_certificate_names_the_member_and_its_key() {
+    let authority = Authority::create("paper", fixed_time()).unwrap();
     let request = Request::create().unwrap();
     let hosts = ["db-1.example".to_owned(), "192.0.2.7".to_owned()];
     let pem = authority
-        .issue(&request.csr_pem, "paper", 7, &hosts, someday())
+        .issue(&request.csr_pem, "paper", 7, &hosts, fixed_time())
         .unwrap();
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
     assert_eq!(
-        named_by(&der),
-        Some(Named {
+        parse_identity(&der),
+        Some(CertIdentity {
             cluster: "paper".to_owned(),
             member: 7,
-            key: Some(public_key(&request.csr_pem).unwrap()),
+            key: Some(public_key_hash(&request.csr_pem).unwrap()),
         })
     );
     assert_eq!(
@@ -41,22 +41,22 @@ fn the_ca_decides_what_a_certificate_says() {
         validity(&authority.certificate_pem).unwrap().1,
         "a member certificate must not expire before its CA"
     );
-    let nobody = CertificateDer::from_pem_slice(authority.certificate_pem.as_bytes()).unwrap();
-    assert_eq!(named_by(&nobody), None);
+    let ca_der = CertificateDer::from_pem_slice(authority.certificate_pem.as_bytes()).unwrap();
+    assert_eq!(parse_identity(&ca_der), None);
 }
 
 #[test]
-fn what_is_saved_is_loaded_and_is_the_owners_alone() {
+fn saved_files_round_trip_with_mode_0600() {
     let dir = TempDir::new().unwrap();
     assert!(Authority::load(dir.path()).unwrap().is_empty());
     assert!(Credentials::load(dir.path()).unwrap().is_none());
-    let authority = Authority::create("paper", someday()).unwrap();
-    let other = Authority::create("paper", someday()).unwrap();
+    let authority = Authority::create("paper", fixed_time()).unwrap();
+    let other = Authority::create("paper", fixed_time()).unwrap();
     Authority::save(&[other, authority.clone()], dir.path()).unwrap();
     let loaded = Authority::load(dir.path()).unwrap().pop().unwrap();
     let request = Request::create().unwrap();
     let certificate_pem = loaded
-        .issue(&request.csr_pem, "paper", 1, &[], someday())
+        .issue(&request.csr_pem, "paper", 1, &[], fixed_time())
         .unwrap();
     let credentials = Credentials {
         authority_pem: loaded.certificate_pem.clone(),
@@ -82,21 +82,21 @@ fn what_is_saved_is_loaded_and_is_the_owners_alone() {
 }
 
 #[test]
-fn a_damaged_request_is_an_error() {
-    let authority = Authority::create("paper", someday()).unwrap();
+fn malformed_signing_request_is_rejected() {
+    let authority = Authority::create("paper", fixed_time()).unwrap();
     assert!(
         authority
-            .issue("-----PERMIT NONSENSE-----", "paper", 1, &[], someday())
+            .issue("-----PERMIT NONSENSE-----", "paper", 1, &[], fixed_time())
             .is_err()
     );
 }
 
 #[test]
-fn a_member_knows_whose_certificate_it_shows() {
-    let [old, new] = ["old", "new"].map(|name| Authority::create(name, someday()).unwrap());
+fn issuer_is_found_among_trusted_cas() {
+    let [old, new] = ["old", "new"].map(|name| Authority::create(name, fixed_time()).unwrap());
     let request = Request::create().unwrap();
     let certificate_pem = new
-        .issue(&request.csr_pem, "paper", 1, &[], someday())
+        .issue(&request.csr_pem, "paper", 1, &[], fixed_time())
         .unwrap();
     let of = |authority: &Authority| fingerprint(&authority.certificate_pem).unwrap();
     let both = Credentials {
@@ -117,16 +117,16 @@ fn a_member_knows_whose_certificate_it_shows() {
 /// not produce a certificate that the others consider not yet valid.
 #[test]
 fn a_certificate_is_valid_as_long_as_its_ca() {
-    let authority = Authority::create("paper", someday()).unwrap();
+    let authority = Authority::create("paper", fixed_time()).unwrap();
     let request = Request::create().unwrap();
-    let later = someday() + Duration::from_secs(86_400);
+    let later = fixed_time() + Duration::from_secs(86_400);
     let pem = authority
         .issue(&request.csr_pem, "paper", 1, &[], later)
         .unwrap();
     let ca = &authority.certificate_pem;
     assert_eq!(validity(&pem).unwrap(), validity(ca).unwrap());
-    assert!(is_signed_by(&pem, ca, someday()));
-    let before = someday() - Duration::from_secs(7_200);
+    assert!(is_signed_by(&pem, ca, fixed_time()));
+    let before = fixed_time() - Duration::from_secs(7_200);
     assert_eq!(
         (is_valid_at(ca, before), is_valid_at(ca, later)),
         (false, true)
@@ -135,17 +135,17 @@ fn a_certificate_is_valid_as_long_as_its_ca() {
 
 /// With such a CA, every member would reject the certificates of all the others.
 #[test]
-fn a_given_ca_is_refused_when_members_could_not_use_it() {
-    let [ca, other] = ["a", "b"].map(|name| Authority::create(name, someday()).unwrap());
-    let given = |certificate: &str, key: &str, at| Authority::given(certificate, key, at);
+fn import_rejects_an_unusable_ca() {
+    let [ca, other] = ["a", "b"].map(|name| Authority::create(name, fixed_time()).unwrap());
+    let given = |certificate: &str, key: &str, at| Authority::import(certificate, key, at);
     let (certificate, key) = (&ca.certificate_pem, &ca.key_pem);
-    assert!(given(certificate, key, someday()).is_ok());
-    let later = someday() + Duration::from_secs(11 * 365 * 86_400);
+    assert!(given(certificate, key, fixed_time()).is_ok());
+    let later = fixed_time() + Duration::from_secs(11 * 365 * 86_400);
     let two = format!("{certificate}{}", other.certificate_pem);
     for refused in [
         given(certificate, key, later),
-        given(certificate, &other.key_pem, someday()),
-        given(&two, key, someday()),
+        given(certificate, &other.key_pem, fixed_time()),
+        given(&two, key, fixed_time()),
     ] {
         assert!(refused.is_err());
     }

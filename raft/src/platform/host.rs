@@ -11,21 +11,21 @@ pub use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinError, spawn_blocking};
 
 /// Runs `work` on the blocking thread pool and waits for its result.
-pub(crate) async fn off_runtime<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     spawn_blocking(work).await
 }
 
 /// The nice value for background work, which gives it a lower priority than all other threads.
-const LONG_WORK_PRIORITY: i32 = 5;
+const BACKGROUND_NICE: i32 = 5;
 
 /// Runs long `work` on a detached, low-priority thread.
-pub(crate) fn apart(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+pub(crate) fn spawn_background(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let work = move || {
         // A new thread inherits the priority of its creator, which is the Raft thread. Lowering the
         // priority needs no privilege, so this cannot fail.
-        let _ = rustix::process::setpriority_process(None, LONG_WORK_PRIORITY);
+        let _ = rustix::process::setpriority_process(None, BACKGROUND_NICE);
         work();
     };
     Builder::new().name(name.to_owned()).spawn(work).map(drop)

@@ -13,12 +13,14 @@ pub mod memory;
 pub mod replayed;
 
 #[cfg(not(feature = "replay"))]
-pub(crate) use self::host::{Runtime, Sender, Worker, apart, off_runtime, rocks, worker};
+pub(crate) use self::host::{
+    Runtime, Sender, Worker, rocks, run_blocking, spawn_background, worker,
+};
 #[cfg(not(feature = "replay"))]
 pub use self::host::{TcpListener, TcpStream};
 #[cfg(feature = "replay")]
 pub(crate) use self::memory as rocks;
 #[cfg(feature = "replay")]
-pub(crate) use self::replayed::{Runtime, Sender, Worker, apart, off_runtime, worker};
+pub(crate) use self::replayed::{Runtime, Sender, Worker, apart, run_blocking, worker};
 #[cfg(feature = "replay")]
 pub use self::replayed::{TcpListener, TcpStream};

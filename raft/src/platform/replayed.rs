@@ -21,7 +21,7 @@ pub(crate) type Runtime = DeterministicRng<TokioRuntime>;
 /// The percentage of disk operations that are slow.
 const SLOW: u64 = 2;
 const SLOW_MS: u64 = 150;
-const USUAL_MS: u64 = 3;
+const TYPICAL_MS: u64 = 3;
 
 thread_local! {
     static CHANCE: Cell<u64> = const { Cell::new(0) };
@@ -62,7 +62,7 @@ pub async fn drawing<F: Future>(life: F) -> F::Output {
     Runtime::scope(below(u64::MAX), life).await
 }
 
-pub(crate) async fn off_runtime<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     Ok(work())
@@ -82,7 +82,11 @@ pub(crate) fn worker<T: Send + 'static>(
     let (sender, mut receiver) = unbounded_channel();
     let task = tokio::spawn(async move {
         while let Some(first) = receiver.recv().await {
-            let most = if below(100) < SLOW { SLOW_MS } else { USUAL_MS };
+            let most = if below(100) < SLOW {
+                SLOW_MS
+            } else {
+                TYPICAL_MS
+            };
             sleep(Duration::from_millis(below(most))).await;
             let mut group = vec![first];
             while let Ok(next) = receiver.try_recv() {

@@ -7,21 +7,21 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// A source of the current time. Tests inject their own to simulate clock jumps.
 pub trait HostClock: Send + Sync + 'static {
-    fn now(&self) -> Moment;
+    fn now(&self) -> ClockReading;
 }
 
 /// A reading of the boot clock and the wall clock. Values of `boottime_ms` are comparable only if
 /// `boot_id` is equal.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Moment {
+pub struct ClockReading {
     pub boot_id: String,
     pub boottime_ms: u64,
     pub wall_ms: i64,
 }
 
-impl Moment {
+impl ClockReading {
     /// Returns the time `ms` milliseconds earlier in the same boot.
-    pub(super) fn before(self, ms: u64) -> Self {
+    pub(super) fn earlier_by(self, ms: u64) -> Self {
         Self {
             boottime_ms: self.boottime_ms.saturating_sub(ms),
             wall_ms: self.wall_ms.saturating_sub_unsigned(ms),
@@ -49,14 +49,14 @@ impl HostClock for SystemClock {
         clippy::disallowed_methods,
         reason = "this is the injected clock's production half"
     )]
-    fn now(&self) -> Moment {
+    fn now(&self) -> ClockReading {
         let boottime = clock_gettime(ClockId::Boottime);
         let since_boot_ms =
             boottime.tv_sec.unsigned_abs() * 1_000 + boottime.tv_nsec.unsigned_abs() / 1_000_000;
         let wall = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
-        Moment {
+        ClockReading {
             boot_id: self.boot_id.clone(),
             boottime_ms: since_boot_ms,
             wall_ms: i64::try_from(wall.as_millis()).unwrap_or(i64::MAX),

@@ -59,10 +59,10 @@ impl Database {
     /// Reads and decodes a value from the `meta` column.
     pub(super) fn meta<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
         self.fatal.check()?;
-        let found = self.done("read", self.db.get_pinned_cf(self.column(META)?, key))?;
+        let found = self.check_rocksdb("read", self.db.get_pinned_cf(self.column(META)?, key))?;
         let name = String::from_utf8_lossy(key);
         found
-            .map(|bytes| self.ended("read", decode(&name, &bytes)))
+            .map(|bytes| self.fatal_on_error("read", decode(&name, &bytes)))
             .transpose()
     }
 
@@ -92,19 +92,19 @@ impl Database {
     /// never leaves a gap.
     pub(super) fn write(&self, batch: WriteBatch) -> io::Result<()> {
         self.fatal.check()?;
-        self.busy(|| self.done("write to", self.db.write(batch)))
+        self.track_busy(|| self.check_rocksdb("write to", self.db.write(batch)))
     }
 
     /// Writes the buffered WAL to its file without an fsync.
     pub(super) fn flush(&self) -> io::Result<()> {
         self.fatal.check()?;
-        self.busy(|| self.done("write to", self.db.flush_wal(false)))
+        self.track_busy(|| self.check_rocksdb("write to", self.db.flush_wal(false)))
     }
 
     /// Makes all earlier writes durable.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.fatal.check()?;
-        self.busy(|| self.done("sync", self.db.flush_wal(true)))
+        self.track_busy(|| self.check_rocksdb("sync", self.db.flush_wal(true)))
     }
 
     /// Returns the rows with `from <= key < to`, in ascending key order or, if `backwards`,
@@ -125,7 +125,7 @@ impl Database {
             IteratorMode::From(from, Direction::Forward)
         };
         let rows = self.db.iterator_cf_opt(self.column(column)?, options, mode);
-        Ok(Box::new(rows.map(|row| self.done("read", row))))
+        Ok(Box::new(rows.map(|row| self.check_rocksdb("read", row))))
     }
 
     /// Returns all rows of a column.
@@ -133,28 +133,29 @@ impl Database {
         self.rows(column, &[], AFTER_ALL, false)
     }
 
-    fn busy<T>(&self, work: impl FnOnce() -> T) -> T {
+    fn track_busy<T>(&self, work: impl FnOnce() -> T) -> T {
         let now_ms = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
         // If calls overlap, keep the older start time, so that a stall is not hidden.
-        let mine = self
+        let is_oldest = self
             .busy_since_ms
             .compare_exchange(0, now_ms.max(1), Ordering::Relaxed, Ordering::Relaxed)
             .is_ok();
         let result = work();
-        if mine {
+        if is_oldest {
             self.busy_since_ms.store(0, Ordering::Relaxed);
         }
         result
     }
 
-    fn done<T>(&self, doing: &str, result: Result<T, rocks::Error>) -> io::Result<T> {
-        self.ended(doing, result.map_err(io::Error::other))
+    fn check_rocksdb<T>(&self, operation: &str, result: Result<T, rocks::Error>) -> io::Result<T> {
+        self.fatal_on_error(operation, result.map_err(io::Error::other))
     }
 
-    fn ended<T>(&self, doing: &str, result: io::Result<T>) -> io::Result<T> {
+    fn fatal_on_error<T>(&self, operation: &str, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| {
-            self.fatal
-                .trip(format_args!("failed to {doing} the Raft store: {error}"))
+            self.fatal.trip(format_args!(
+                "failed to {operation} the Raft store: {error}"
+            ))
         })
     }
 }

@@ -9,19 +9,19 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::clock::{HostClock, Moment};
+use super::clock::{ClockReading, HostClock};
 use super::columns::{JOURNAL, LOG, index_key, key};
 use super::database::Database;
-use super::image::Pointer;
-use super::log::Newest;
+use super::image::SnapshotPointer;
+use super::log::AppendTimes;
 use super::reports::Reports;
 use super::state::AppliedRow;
 use super::tail::Tail;
 use super::wal::Wal;
-use super::{Appended, Identity};
+use super::{AppendTime, Identity};
 use crate::encoding::decode;
 use crate::fatal::Fatal;
-use crate::types::{Ballot, LogId, Position, Record, Vote};
+use crate::types::{EntryRecord, LogId, LogIdRecord, Vote, VoteRecord};
 
 /// The shared core of an open store. The report number methods are in `store::reports`.
 pub(crate) struct Disk {
@@ -30,12 +30,12 @@ pub(crate) struct Disk {
     pub(super) reports: Mutex<Reports>,
     pub(super) clock: Arc<dyn HostClock>,
     pub(super) identity: Identity,
-    pub(super) images: PathBuf,
-    pub(super) ends: Mutex<Ends>,
+    pub(super) snapshot_dir: PathBuf,
+    pub(super) bounds: Mutex<LogBounds>,
     tail: Mutex<Tail>,
     pub(super) vote: Mutex<Option<Vote>>,
     /// The current Raft snapshot, which is sent to members that are too far behind.
-    pub(super) image: Mutex<Option<Pointer>>,
+    pub(super) snapshot: Mutex<Option<SnapshotPointer>>,
     /// The bytes appended to the log since the last snapshot build started.
     pub(super) log_bytes: AtomicU64,
     /// A copy of `AppliedRow::member_id_max` for the listener, which must not wait for the state
@@ -43,9 +43,9 @@ pub(crate) struct Disk {
     member_id_max: AtomicU64,
     /// The index of the last applied entry whose batch has been written.
     applied: watch::Sender<Option<u64>>,
-    appended: Mutex<Newest>,
+    append_times: Mutex<AppendTimes>,
     /// The estimated delay of the leader's latest request. See `network::lateness`.
-    late_ms: AtomicU64,
+    request_delay_ms: AtomicU64,
 }
 
 /// Stops the WAL thread, which also holds the database, so that the database can close.
@@ -57,7 +57,7 @@ impl Drop for Disk {
 
 /// The bounds of the log, which holds the entries after `purged` up to and including `last`.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Ends {
+pub(super) struct LogBounds {
     pub(super) purged: Option<LogId>,
     pub(super) last: Option<LogId>,
 }
@@ -67,12 +67,12 @@ impl Disk {
         database: Database,
         clock: Arc<dyn HostClock>,
         identity: Identity,
-        images: &Path,
+        snapshot_dir: &Path,
     ) -> io::Result<Self> {
-        let purged = database.meta::<Position>(key::PURGED)?.map(LogId::from);
+        let purged = database.meta::<LogIdRecord>(key::PURGED)?.map(LogId::from);
         let last = last_entry(&database)?;
-        let vote = database.meta::<Ballot>(key::VOTE)?.map(Vote::from);
-        let image = database.meta::<Pointer>(key::IMAGE)?;
+        let vote = database.meta::<VoteRecord>(key::VOTE)?.map(Vote::from);
+        let snapshot = database.meta::<SnapshotPointer>(key::SNAPSHOT)?;
         let applied = database
             .meta::<AppliedRow>(key::APPLIED)?
             .unwrap_or_default();
@@ -85,31 +85,31 @@ impl Disk {
             database,
             clock,
             identity,
-            images: images.to_owned(),
-            ends: Mutex::new(Ends { purged, last }),
+            snapshot_dir: snapshot_dir.to_owned(),
+            bounds: Mutex::new(LogBounds { purged, last }),
             tail: Mutex::default(),
             vote: Mutex::new(vote),
-            image: Mutex::new(image),
+            snapshot: Mutex::new(snapshot),
             log_bytes: AtomicU64::new(0),
             member_id_max: AtomicU64::new(applied.member_id_max),
             applied: watch::Sender::new(applied.covered.last.map(|at| at.index)),
-            appended: Mutex::new(appended),
-            late_ms: AtomicU64::new(0),
+            append_times: Mutex::new(appended),
+            request_delay_ms: AtomicU64::new(0),
         })
     }
 
     /// Returns the last log ID, or the last purged one if the log is empty.
     pub(super) fn last_log_id(&self) -> Option<LogId> {
-        let ends = *self.ends.lock().unwrap_or_else(PoisonError::into_inner);
-        ends.last.or(ends.purged)
+        let bounds = *self.bounds.lock().unwrap_or_else(PoisonError::into_inner);
+        bounds.last.or(bounds.purged)
     }
 
     pub(super) fn tail(&self) -> MutexGuard<'_, Tail> {
         self.tail.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn appended(&self) -> Newest {
-        self.appended
+    pub(super) fn append_times(&self) -> AppendTimes {
+        self.append_times
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
@@ -123,28 +123,32 @@ impl Disk {
         self.clock.clone()
     }
 
-    pub(crate) fn arrives_late(&self, late_ms: u64) {
-        self.late_ms.store(late_ms, Ordering::Release);
+    pub(crate) fn set_request_delay(&self, late_ms: u64) {
+        self.request_delay_ms.store(late_ms, Ordering::Release);
     }
 
     /// Returns the append time to record for new entries. On the leader it is the current time. On
     /// a follower it is the estimated time at which the leader sent them.
-    pub(super) fn appending(&self) -> Moment {
+    pub(super) fn append_time(&self) -> ClockReading {
         let now = self.clock.now();
         let vote = *self.vote.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = vote.is_some_and(|vote| Ballot::from(vote).node == self.identity.member);
-        match self.late_ms.load(Ordering::Acquire) {
-            late_ms if !own => now.before(late_ms),
+        let is_leader =
+            vote.is_some_and(|vote| VoteRecord::from(vote).node == self.identity.member);
+        match self.request_delay_ms.load(Ordering::Acquire) {
+            late_ms if !is_leader => now.earlier_by(late_ms),
             _ => now,
         }
     }
 
-    pub(super) fn set_appended(&self, newest: Newest) {
-        *self.appended.lock().unwrap_or_else(PoisonError::into_inner) = newest;
+    pub(super) fn set_append_times(&self, newest: AppendTimes) {
+        *self
+            .append_times
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = newest;
     }
 
-    pub(super) fn image(&self) -> Option<Pointer> {
-        self.image
+    pub(super) fn snapshot(&self) -> Option<SnapshotPointer> {
+        self.snapshot
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
@@ -168,14 +172,14 @@ impl Disk {
         self.member_id_max.load(Ordering::Acquire)
     }
 
-    pub(crate) fn idle_since(&self) -> Option<Appended> {
+    pub(crate) fn idle_since(&self) -> Option<AppendTime> {
         let applied = *self.applied.borrow();
-        self.appended().idle_since(applied).cloned()
+        self.append_times().idle_since(applied).cloned()
     }
 
-    pub(crate) fn signs_of_life(&self) -> Vec<Appended> {
+    pub(crate) fn quorum_evidence(&self) -> Vec<AppendTime> {
         let applied = *self.applied.borrow();
-        self.appended().signs_of_life(applied)
+        self.append_times().quorum_evidence(applied)
     }
 
     /// Returns up to `limit` journal rows with `from <= key < to`.
@@ -208,20 +212,20 @@ impl Disk {
         self.log_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn forget_log_bytes(&self) {
+    pub(crate) fn reset_log_bytes(&self) {
         self.log_bytes.store(0, Ordering::Relaxed);
     }
 
     /// Requests a WAL flush, so that the applied state survives a process crash.
-    pub(crate) fn write_soon(&self) {
-        self.wal.write_soon();
+    pub(crate) fn flush_soon(&self) {
+        self.wal.flush_soon();
     }
 
     /// Returns the size of the current snapshot, or 0 if there is none or it is being replaced.
-    pub(crate) fn image_bytes(&self) -> u64 {
-        let image = self.image.try_lock().ok();
-        image
-            .and_then(|image| Some(image.as_ref()?.bytes))
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        let snapshot = self.snapshot.try_lock().ok();
+        snapshot
+            .and_then(|snapshot| Some(snapshot.as_ref()?.bytes))
             .unwrap_or(0)
     }
 
@@ -232,7 +236,7 @@ impl Disk {
     }
 
     /// Raises a fatal error for corrupt data and returns it as an I/O error.
-    pub(super) fn damaged(&self, what: String) -> io::Error {
+    pub(super) fn corruption_error(&self, what: String) -> io::Error {
         self.database.fatal().trip(&what);
         io::Error::new(io::ErrorKind::InvalidData, what)
     }
@@ -243,6 +247,6 @@ fn last_entry(database: &Database) -> io::Result<Option<LogId>> {
     let Some(row) = rows.next() else {
         return Ok(None);
     };
-    let record: Record = decode("log entry", &row?.1)?;
+    let record: EntryRecord = decode("log entry", &row?.1)?;
     Ok(Some(record.at.into()))
 }

@@ -18,7 +18,7 @@ pub struct Identity {
 impl Identity {
     /// Returns the cluster name used in certificates. It includes the incarnation, so members of
     /// different incarnations reject each other.
-    pub fn group(&self) -> String {
+    pub fn certificate_cluster_name(&self) -> String {
         match self.incarnation {
             0 | 1 => self.cluster.clone(),
             later => format!("{}.{later}", self.cluster),

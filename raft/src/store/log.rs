@@ -18,14 +18,16 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{LogIdOptionExt, OptionalSend};
 use serde::{Deserialize, Serialize};
 
-use super::Appended;
-use super::clock::Moment;
+use super::AppendTime;
+use super::clock::ClockReading;
 use super::columns::{LOG, index_key, index_of, key};
 use super::database::Database;
 use super::disk::Disk;
-use crate::encoding::{decode, encode_over};
+use crate::encoding::{decode, encode_into};
 use crate::platform::rocks::WriteBatch;
-use crate::types::{Ballot, Body, Entry, LogId, Position, Record, Types, Vote};
+use crate::types::{
+    Entry, EntryRecord, LogId, LogIdRecord, PayloadRecord, Types, Vote, VoteRecord,
+};
 
 /// The size limit for the entries in one replication request, so that it fits within its timeout
 /// and the receiver's memory. A single larger entry is sent on its own.
@@ -39,10 +41,10 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let ends = self.0.ends.lock().unwrap_or_else(PoisonError::into_inner);
+        let bounds = self.0.bounds.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(LogState {
-            last_purged_log_id: ends.purged,
-            last_log_id: ends.last.or(ends.purged),
+            last_purged_log_id: bounds.purged,
+            last_log_id: bounds.last.or(bounds.purged),
         })
     }
 
@@ -54,12 +56,12 @@ impl RaftLogStorage<Types> for LogStore {
         let mut batch = WriteBatch::default();
         self.0
             .database
-            .put_meta(&mut batch, key::VOTE, &Ballot::from(*vote))?;
+            .put_meta(&mut batch, key::VOTE, &VoteRecord::from(*vote))?;
         fail_point("vote.before");
-        let number = self.0.write_numbered(batch)?;
+        let number = self.0.write_with_report(batch)?;
         fail_point("vote.written");
         self.0.wal.sync().await?;
-        self.0.number_is_synced(number);
+        self.0.mark_report_synced(number);
         fail_point("vote.synced");
         *self.0.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
         Ok(())
@@ -72,20 +74,20 @@ impl RaftLogStorage<Types> for LogStore {
     {
         let mut batch = WriteBatch::default();
         let mut last = None;
-        let mut newest = self.0.appended();
-        let now = newest.no_older(self.0.appending());
+        let mut times = self.0.append_times();
+        let now = times.clamp_to_last(self.0.append_time());
         let (column, mut stored) = (self.0.database.column(LOG)?, Vec::new());
         let mut written = Vec::new();
         for entry in entries {
-            let record = Record::from(entry.clone());
-            encode_over(&mut stored, &record)?;
+            let record = EntryRecord::from(entry.clone());
+            encode_into(&mut stored, &record)?;
             written.push((entry, stored.len()));
-            newest.note(&record, &now);
+            times.record(&record, &now);
             last = Some(LogId::from(record.at));
             batch.put_cf(column, index_key(record.at.index), &stored);
         }
         if let Some(last) = last {
-            newest.put(&self.0.database, &mut batch)?;
+            times.put(&self.0.database, &mut batch)?;
             let bytes = u64::try_from(batch.size_in_bytes()).unwrap_or(u64::MAX);
             fail_point("log.append.before");
             self.0.database.write(batch)?;
@@ -97,11 +99,11 @@ impl RaftLogStorage<Types> for LogStore {
             drop(tail);
             self.0.log_bytes.fetch_add(bytes, Ordering::Relaxed);
             self.0
-                .ends
+                .bounds
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .last = Some(last);
-            self.0.set_appended(newest);
+            self.0.set_append_times(times);
         }
         self.0
             .wal
@@ -116,17 +118,17 @@ impl RaftLogStorage<Types> for LogStore {
             index_key(last.next_index()),
             index_key(u64::MAX),
         );
-        let mut newest = self.0.appended();
-        newest.forget_after(last.index());
-        newest.put(&self.0.database, &mut batch)?;
+        let mut times = self.0.append_times();
+        times.forget_after(last.index());
+        times.put(&self.0.database, &mut batch)?;
         self.0.tail().clear();
         fail_point("log.truncate.before");
         self.0.database.write(batch)?;
         fail_point("log.truncate.written");
-        self.0.set_appended(newest);
-        let mut ends = self.0.ends.lock().unwrap_or_else(PoisonError::into_inner);
-        if ends.last.index() > last.index() {
-            ends.last = last;
+        self.0.set_append_times(times);
+        let mut bounds = self.0.bounds.lock().unwrap_or_else(PoisonError::into_inner);
+        if bounds.last.index() > last.index() {
+            bounds.last = last;
         }
         Ok(())
     }
@@ -140,15 +142,15 @@ impl RaftLogStorage<Types> for LogStore {
         );
         self.0
             .database
-            .put_meta(&mut batch, key::PURGED, &Position::from(upto))?;
+            .put_meta(&mut batch, key::PURGED, &LogIdRecord::from(upto))?;
         self.0.tail().clear();
         fail_point("log.purge.before");
         self.0.database.write(batch)?;
         fail_point("log.purge.written");
-        let mut ends = self.0.ends.lock().unwrap_or_else(PoisonError::into_inner);
-        ends.purged = Some(upto);
-        if ends.last.is_none_or(|last| last.index <= upto.index) {
-            ends.last = None;
+        let mut bounds = self.0.bounds.lock().unwrap_or_else(PoisonError::into_inner);
+        bounds.purged = Some(upto);
+        if bounds.last.is_none_or(|last| last.index <= upto.index) {
+            bounds.last = None;
         }
         Ok(())
     }
@@ -202,7 +204,7 @@ impl LogStore {
             let (row_key, value) = row?;
             let found = index_of(&row_key);
             if expected.is_some() && expected != found {
-                return Err(self.0.damaged(format!(
+                return Err(self.0.corruption_error(format!(
                     "the Raft log has a gap: expected entry {expected:?}, found {found:?}"
                 )));
             }
@@ -211,8 +213,8 @@ impl LogStore {
             if bytes > bytes_max && !entries.is_empty() {
                 break;
             }
-            let entry = decode::<Record>("log entry", &value).and_then(Entry::try_from);
-            entries.push(entry.map_err(|error| self.0.damaged(error.to_string()))?);
+            let entry = decode::<EntryRecord>("log entry", &value).and_then(Entry::try_from);
+            entries.push(entry.map_err(|error| self.0.corruption_error(error.to_string()))?);
         }
         Ok(entries)
     }
@@ -220,28 +222,26 @@ impl LogStore {
 
 /// When this member last appended each kind of entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Newest {
+pub(super) struct AppendTimes {
     /// The last entry of any kind.
-    any: Option<Appended>,
+    any: Option<AppendTime>,
     /// The last entry that is neither a leader's blank entry nor a term's opening entry.
-    later: Option<Appended>,
+    later: Option<AppendTime>,
     /// The last entry with `Payload::opening` set.
-    opening: Option<Appended>,
+    opening: Option<AppendTime>,
     /// The blank entries of the latest term and of the term before it.
-    elected: Option<Appended>,
-    elected_before: Option<Appended>,
+    elected: Option<AppendTime>,
+    elected_before: Option<AppendTime>,
 }
 
-impl Newest {
+impl AppendTimes {
     /// Clamps `now` to the previous append time, so that the delay estimate cannot make append
     /// times go backwards.
-    fn no_older(&self, now: Moment) -> Moment {
+    fn clamp_to_last(&self, now: ClockReading) -> ClockReading {
         match &self.any {
-            Some(newest)
-                if newest.boot_id == now.boot_id && newest.boottime_ms > now.boottime_ms =>
-            {
-                Moment {
-                    boottime_ms: newest.boottime_ms,
+            Some(times) if times.boot_id == now.boot_id && times.boottime_ms > now.boottime_ms => {
+                ClockReading {
+                    boottime_ms: times.boottime_ms,
                     ..now
                 }
             }
@@ -249,19 +249,19 @@ impl Newest {
         }
     }
 
-    fn note(&mut self, record: &Record, now: &Moment) {
+    fn record(&mut self, record: &EntryRecord, now: &ClockReading) {
         let kind = match &record.body {
-            Body::FirstOfTerm => {
+            PayloadRecord::FirstOfTerm => {
                 self.elected_before = self.elected.take();
                 &mut self.elected
             }
-            Body::Normal(payload) if payload.opening => &mut self.opening,
-            Body::Normal(_) | Body::Membership(_) => &mut self.later,
+            PayloadRecord::Normal(payload) if payload.opening => &mut self.opening,
+            PayloadRecord::Normal(_) | PayloadRecord::Membership(_) => &mut self.later,
         };
         for known in [kind, &mut self.any] {
             let mut boot_id = known.take().map(|known| known.boot_id).unwrap_or_default();
             boot_id.clone_from(&now.boot_id);
-            *known = Some(Appended {
+            *known = Some(AppendTime {
                 index: record.at.index,
                 boot_id,
                 boottime_ms: now.boottime_ms,
@@ -271,8 +271,8 @@ impl Newest {
 
     /// Records a snapshot installation as an append. Its entries were appended on other members, so
     /// `now` is an upper bound for their time.
-    pub(super) fn note_image(&mut self, last: Option<Position>, now: Moment) {
-        self.later = last.map(|last| Appended {
+    pub(super) fn record_snapshot(&mut self, last: Option<LogIdRecord>, now: ClockReading) {
+        self.later = last.map(|last| AppendTime {
             index: last.index,
             boot_id: now.boot_id,
             boottime_ms: now.boottime_ms,
@@ -291,7 +291,7 @@ impl Newest {
     ///
     /// The first entries of a term do not show that. An opening entry counts once it is applied,
     /// because it has then reported the idle time before it.
-    pub(super) fn idle_since(&self, applied: Option<u64>) -> Option<&Appended> {
+    pub(super) fn idle_since(&self, applied: Option<u64>) -> Option<&AppendTime> {
         let opened = self.opening.as_ref();
         let opened = opened.filter(|opening| Some(opening.index) <= applied);
         self.later.iter().chain(opened).max_by_key(|at| at.index)
@@ -299,7 +299,7 @@ impl Newest {
 
     /// Returns the append from `idle_since`, followed by up to two later elections. Each election
     /// proves that a quorum existed, even if its winner crashed before opening the term.
-    pub(super) fn signs_of_life(&self, applied: Option<u64>) -> Vec<Appended> {
+    pub(super) fn quorum_evidence(&self, applied: Option<u64>) -> Vec<AppendTime> {
         let known = self.idle_since(applied);
         let elections = self.elected_before.iter().chain(&self.elected);
         let after = elections.filter(|at| known.is_some_and(|known| at.index > known.index));
@@ -323,15 +323,15 @@ mod tests {
 
     use crate::application::Payload;
     use crate::fatal::Fatal;
-    use crate::store::{HostClock, Identity, Moment, Presence, Store};
-    use crate::types::{Elected, Entry, EntryPayload, Leader, LogId, Types, Vote};
+    use crate::store::{ClockReading, HostClock, Identity, Presence, Store};
+    use crate::types::{CommittedLeaderId, Entry, EntryPayload, LeaderId, LogId, Types, Vote};
 
-    struct Set(Arc<AtomicU64>);
+    struct ManualClock(Arc<AtomicU64>);
 
-    impl HostClock for Set {
-        fn now(&self) -> Moment {
+    impl HostClock for ManualClock {
+        fn now(&self) -> ClockReading {
             let boottime_ms = self.0.load(Ordering::Relaxed);
-            Moment {
+            ClockReading {
                 boot_id: "this boot".to_owned(),
                 boottime_ms,
                 wall_ms: 1_000_000 + boottime_ms.cast_signed(),
@@ -343,13 +343,13 @@ mod tests {
     /// time.
     async fn append(store: &Store, clock: &AtomicU64, leader: u64, index: u64, now_ms: u64) -> u64 {
         clock.store(now_ms, Ordering::Relaxed);
-        let elected = Elected {
+        let elected = CommittedLeaderId {
             term: leader,
             node: leader,
         };
         let mut log = store.log();
         let vote = Vote {
-            leader_id: Leader::new(leader, leader),
+            leader_id: LeaderId::new(leader, leader),
             committed: true,
         };
         log.save_vote(&vote).await.unwrap();
@@ -360,12 +360,12 @@ mod tests {
             .await
             .unwrap();
         acknowledged.await.unwrap().unwrap();
-        let newest = store.disk.idle_since().unwrap();
-        newest.boottime_ms
+        let times = store.disk.idle_since().unwrap();
+        times.boottime_ms
     }
 
     #[tokio::test]
-    async fn another_s_late_entry_counts_from_when_it_was_sent_and_an_own_one_from_now() {
+    async fn only_replicated_entries_are_backdated_by_the_delay() {
         let dir = TempDir::new().unwrap();
         let identity = Identity {
             cluster: "paper".to_owned(),
@@ -373,12 +373,12 @@ mod tests {
             incarnation: 1,
         };
         let clock = Arc::new(AtomicU64::new(0));
-        let set = Set(clock.clone());
+        let set = ManualClock(clock.clone());
         let fatal = Fatal::new(|reason| panic!("{reason}"));
         let store =
             Store::open_with_clock(dir.path(), identity, Presence::MayBeNew, fatal, set).unwrap();
         assert_eq!(append(&store, &clock, 2, 0, 10_000).await, 10_000);
-        store.disk.arrives_late(8_000);
+        store.disk.set_request_delay(8_000);
         assert_eq!(append(&store, &clock, 2, 1, 18_500).await, 10_500);
         assert_eq!(
             append(&store, &clock, 2, 2, 18_400).await,
@@ -386,7 +386,7 @@ mod tests {
             "append times must not go backwards"
         );
         assert_eq!(append(&store, &clock, 1, 3, 19_000).await, 19_000);
-        store.disk.arrives_late(0);
+        store.disk.set_request_delay(0);
         assert_eq!(append(&store, &clock, 2, 4, 20_000).await, 20_000);
     }
 }

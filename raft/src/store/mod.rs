@@ -27,12 +27,12 @@ mod wal;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::clock::{HostClock, Moment, SystemClock};
+pub use self::clock::{ClockReading, HostClock, SystemClock};
 pub(crate) use self::disk::Disk;
 pub use self::identity::{Identity, OpenError, Presence};
 #[doc(hidden)]
 pub use self::image::rows as image_rows;
-pub(crate) use self::image::{Chunk, ImageFile, Inbox, ReceiveError, verify};
+pub(crate) use self::image::{Chunk, ReceiveError, SnapshotFile, SnapshotReceiver, verify};
 #[cfg(test)]
 pub(crate) use self::log::LogStore;
 pub use self::open::{Store, raise_format};
@@ -41,7 +41,7 @@ pub(crate) use self::state::StateMachine;
 
 /// The index of a log entry and the local time at which this member appended it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Appended {
+pub struct AppendTime {
     pub index: u64,
     /// The kernel's boot ID. Values of `boottime_ms` are comparable only within one boot.
     pub boot_id: String,

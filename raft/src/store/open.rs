@@ -14,14 +14,14 @@ use super::columns::{self, key};
 use super::database::Database;
 use super::disk::Disk;
 use super::identity::{Identity, OpenError, Presence};
-use super::image::{self, Inbox};
+use super::image::{self, SnapshotReceiver};
 use super::log::LogStore;
 use super::state::StateMachine;
 use crate::application::Application;
 use crate::durable::{sync_directory, sync_file};
 use crate::fatal::Fatal;
 use crate::platform::rocks::WriteBatch;
-use crate::types::Position;
+use crate::types::LogIdRecord;
 
 /// The newest stored format that this build reads.
 const FORMAT: u32 = 2;
@@ -32,7 +32,7 @@ const INITIAL_FORMAT: u32 = 1;
 /// newer database at all.
 const FORMAT_FILE: &str = "format";
 pub(super) const DATABASE: &str = "db";
-const IMAGES: &str = "images";
+const SNAPSHOT_DIR: &str = "images";
 
 /// An open store that has not been passed to `Member::start` yet.
 pub struct Store {
@@ -61,8 +61,8 @@ impl Store {
         fatal: Fatal,
         clock: impl HostClock,
     ) -> Result<Self, OpenError> {
-        let begun = read_format_file(dir)?.is_some();
-        if presence == Presence::MustExist && !begun {
+        let exists = read_format_file(dir)?.is_some();
+        if presence == Presence::MustExist && !exists {
             return Err(OpenError::Empty {
                 dir: dir.to_owned(),
                 expected: identity,
@@ -74,14 +74,14 @@ impl Store {
             columns::open(&dir.join(DATABASE), create).map_err(|error| unreadable(dir, error))?;
         let database = Database::new(db, fatal);
         check_owner(dir, &database, &identity, presence)?;
-        if !begun {
+        if !exists {
             write_format_file(dir, INITIAL_FORMAT).map_err(|error| unreadable(dir, error))?;
         }
-        let images = dir.join(IMAGES);
-        let disk = Disk::load(database, Arc::new(clock), identity, &images)
+        let snapshot_dir = dir.join(SNAPSHOT_DIR);
+        let disk = Disk::load(database, Arc::new(clock), identity, &snapshot_dir)
             .map_err(|error| unreadable(dir, error))?;
         image::resume(&disk)
-            .and_then(|()| image::sweep(&disk))
+            .and_then(|()| image::clean_up(&disk))
             .map_err(|error| unreadable(dir, error))?;
         Ok(Self {
             disk: Arc::new(disk),
@@ -89,8 +89,8 @@ impl Store {
     }
 
     /// Returns the term and index of the last log entry.
-    pub fn newest(&self) -> Option<(u64, u64)> {
-        let last = self.disk.last_log_id().map(Position::from)?;
+    pub fn last_term_and_index(&self) -> Option<(u64, u64)> {
+        let last = self.disk.last_log_id().map(LogIdRecord::from)?;
         Some((last.term, last.index))
     }
 
@@ -102,8 +102,8 @@ impl Store {
         LogStore(self.disk.clone())
     }
 
-    pub(crate) fn inbox(&self) -> Inbox {
-        Inbox::new(self.disk.clone())
+    pub(crate) fn inbox(&self) -> SnapshotReceiver {
+        SnapshotReceiver::new(self.disk.clone())
     }
 
     /// Restores `application` from what is on disk.
@@ -175,11 +175,11 @@ fn check_owner(
             dir: dir.to_owned(),
             expected: expected.clone(),
         }),
-        _ => mark(database, expected).map_err(|error| unreadable(dir, error)),
+        _ => write_owner(database, expected).map_err(|error| unreadable(dir, error)),
     }
 }
 
-fn mark(database: &Database, identity: &Identity) -> io::Result<()> {
+fn write_owner(database: &Database, identity: &Identity) -> io::Result<()> {
     let mut batch = WriteBatch::default();
     database.put_meta(&mut batch, key::FORMAT, &INITIAL_FORMAT)?;
     database.put_meta(&mut batch, key::IDENTITY, identity)?;
@@ -191,8 +191,8 @@ fn mark(database: &Database, identity: &Identity) -> io::Result<()> {
 }
 
 fn prepare_directories(dir: &Path) -> io::Result<()> {
-    for made in [dir.to_owned(), dir.join(DATABASE), dir.join(IMAGES)] {
-        DirBuilder::new().recursive(true).mode(0o700).create(made)?;
+    for path in [dir.to_owned(), dir.join(DATABASE), dir.join(SNAPSHOT_DIR)] {
+        DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     }
     Ok(())
 }
@@ -200,12 +200,12 @@ fn prepare_directories(dir: &Path) -> io::Result<()> {
 /// Writes the format file atomically. A new store writes it last, so its presence means that the
 /// store is complete.
 fn write_format_file(dir: &Path, format: u32) -> io::Result<()> {
-    let aside = dir.join("format.new");
-    let mut file = File::create(&aside)?;
+    let temp_path = dir.join("format.new");
+    let mut file = File::create(&temp_path)?;
     writeln!(file, "{format}")?;
     sync_file(&file)?;
     fail_point("store.format.before");
-    fs::rename(&aside, dir.join(FORMAT_FILE))?;
+    fs::rename(&temp_path, dir.join(FORMAT_FILE))?;
     fail_point("store.format.renamed");
     sync_directory(dir)?;
     sync_directory(dir.parent().unwrap_or(Path::new(".")))

@@ -12,7 +12,7 @@ use super::state::AppliedRow;
 use crate::application::Membership;
 use crate::encoding::{decode, encode};
 use crate::platform::rocks::WriteBatch;
-use crate::types::{Ballot, Body, Position, Record};
+use crate::types::{EntryRecord, LogIdRecord, PayloadRecord, VoteRecord};
 
 impl Store {
     /// Makes this member the only voter of a new incarnation, in one atomic and durable write. No
@@ -29,20 +29,20 @@ impl Store {
             ));
         }
         membership.voters = vec![[next.member].into()];
-        let last = disk.last_log_id().map(Position::from);
-        let vote = disk.database.meta::<Ballot>(key::VOTE)?;
+        let last = disk.last_log_id().map(LogIdRecord::from);
+        let vote = disk.database.meta::<VoteRecord>(key::VOTE)?;
         let terms = (vote.map(|vote| vote.term), last.map(|last| last.term));
         let term = terms.0.max(terms.1).unwrap_or(0) + 1;
-        let at = Position {
+        let at = LogIdRecord {
             term,
             leader: next.member,
             index: last.map_or(0, |last| last.index + 1),
         };
-        let record = Record {
+        let record = EntryRecord {
             at,
-            body: Body::Membership(membership),
+            body: PayloadRecord::Membership(membership),
         };
-        let vote = Ballot {
+        let vote = VoteRecord {
             term,
             node: next.member,
             committed: false,
@@ -64,8 +64,8 @@ impl Store {
             .database
             .rows(LOG, &index_key(0), &index_key(u64::MAX), true)?
         {
-            let record: Record = decode("log entry", &row?.1)?;
-            if let Body::Membership(membership) = record.body {
+            let record: EntryRecord = decode("log entry", &row?.1)?;
+            if let PayloadRecord::Membership(membership) = record.body {
                 return Ok(membership);
             }
         }

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{MutexGuard, PoisonError};
 
-use super::columns::{HEARD, META, heard_key, index_of, key};
+use super::columns::{META, PEER_REPORT_PREFIX, index_of, key, peer_report_key};
 use super::database::Database;
 use super::disk::Disk;
 use crate::encoding::{decode, encode};
@@ -36,25 +36,25 @@ pub(super) struct Reports {
     /// The highest number in this store, and the last log ID that has been reported.
     number: u64,
     last: Option<LogId>,
-    is_watched: bool,
+    has_witnesses: bool,
     /// The highest number that is known to be synced, and can therefore be sent.
     synced: u64,
     /// The highest number received from each peer. An entry for this member itself is a number that
     /// a peer reported back and that this store did not have.
-    heard: BTreeMap<u64, u64>,
+    peer_numbers: BTreeMap<u64, u64>,
 }
 
 impl Reports {
     pub(super) fn load(database: &Database) -> io::Result<Self> {
-        let mut heard = BTreeMap::new();
-        for row in database.rows(META, &heard_key(0), &heard_key(u64::MAX), false)? {
+        let mut peer_numbers = BTreeMap::new();
+        for row in database.rows(META, &peer_report_key(0), &peer_report_key(u64::MAX), false)? {
             let (row_key, number) = row?;
-            let member = row_key.strip_prefix(HEARD).and_then(index_of);
-            heard.extend(member.zip(Some(decode("report", &number)?)));
+            let member = row_key.strip_prefix(PEER_REPORT_PREFIX).and_then(index_of);
+            peer_numbers.extend(member.zip(Some(decode("report", &number)?)));
         }
         Ok(Self {
             number: database.meta(key::REPORT)?.unwrap_or(0),
-            heard,
+            peer_numbers,
             ..Self::default()
         })
     }
@@ -67,69 +67,69 @@ impl Disk {
 
     /// Writes `batch` atomically with the next report number, and returns that number. It may be
     /// sent only after a later sync has completed.
-    pub(super) fn write_numbered(&self, mut batch: WriteBatch) -> io::Result<u64> {
+    pub(super) fn write_with_report(&self, mut batch: WriteBatch) -> io::Result<u64> {
         // Hold the lock during the write, so that a lower number is never written after a higher
         // one.
         let mut reports = self.reports();
-        let number = reports.number + u64::from(reports.is_watched);
+        let number = reports.number + u64::from(reports.has_witnesses);
         self.database.put_meta(&mut batch, key::REPORT, &number)?;
         self.database.write(batch)?;
         reports.number = number;
         Ok(number)
     }
 
-    pub(super) fn number_is_synced(&self, number: u64) {
+    pub(super) fn mark_report_synced(&self, number: u64) {
         let mut reports = self.reports();
         reports.synced = reports.synced.max(number);
     }
 
     /// Returns the highest report number that is synced and can be sent.
-    pub(crate) fn reported(&self) -> u64 {
+    pub(crate) fn synced_report(&self) -> u64 {
         self.reports().synced
     }
 
     /// Sets whether any peer stores this member's reports.
-    pub(crate) fn set_watched(&self, is_watched: bool) {
-        self.reports().is_watched = is_watched;
+    pub(crate) fn set_has_witnesses(&self, has_witnesses: bool) {
+        self.reports().has_witnesses = has_witnesses;
     }
 
     /// Returns a synced report number that covers everything acknowledged so far. Increments the
     /// number if the log has changed.
-    pub(crate) async fn report(&self) -> io::Result<u64> {
+    pub(crate) async fn next_report(&self) -> io::Result<u64> {
         let last = self.last_log_id();
         if self.reports().last != last {
-            self.write_numbered(WriteBatch::default())?;
+            self.write_with_report(WriteBatch::default())?;
             self.reports().last = last;
         }
-        self.number().await
+        self.current_report().await
     }
 
     /// Returns the current report number after making sure that it is synced.
-    pub(crate) async fn number(&self) -> io::Result<u64> {
+    pub(crate) async fn current_report(&self) -> io::Result<u64> {
         let number = self.reports().number;
-        if self.reported() < number {
+        if self.synced_report() < number {
             self.wal.sync().await?;
-            self.number_is_synced(number);
+            self.mark_report_synced(number);
         }
         Ok(number)
     }
 
     /// Returns whether the log has changed since the last report.
-    pub(crate) fn has_news(&self) -> bool {
+    pub(crate) fn has_unreported_entries(&self) -> bool {
         self.reports().last != self.last_log_id()
     }
 
     /// Stores a report number from `member` and returns the previous highest one. The write is
     /// durable after the next sync.
-    pub(crate) fn hear(&self, member: u64, number: u64) -> io::Result<u64> {
+    pub(crate) fn record_peer_report(&self, member: u64, number: u64) -> io::Result<u64> {
         let mut reports = self.reports();
-        let known = reports.heard.get(&member).copied().unwrap_or(0);
+        let known = reports.peer_numbers.get(&member).copied().unwrap_or(0);
         if number > known {
             let mut batch = WriteBatch::default();
             let column = self.database.column(META)?;
-            batch.put_cf(column, heard_key(member), encode(&number)?);
+            batch.put_cf(column, peer_report_key(member), encode(&number)?);
             self.database.write(batch)?;
-            reports.heard.insert(member, number);
+            reports.peer_numbers.insert(member, number);
         }
         Ok(known)
     }
@@ -140,19 +140,23 @@ impl Disk {
     }
 
     /// Returns the highest report number received from `member`.
-    pub(crate) fn heard(&self, member: u64) -> u64 {
-        self.reports().heard.get(&member).copied().unwrap_or(0)
+    pub(crate) fn peer_report(&self, member: u64) -> u64 {
+        self.reports()
+            .peer_numbers
+            .get(&member)
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Returns whether this store is outdated, given the report `number` that a peer holds for this
     /// member. A higher number is persisted, so the store is still known to be outdated after a
     /// restart.
-    pub(crate) fn recall(&self, number: u64) -> io::Result<bool> {
+    pub(crate) fn check_outdated(&self, number: u64) -> io::Result<bool> {
         let me = self.identity.member;
         if number > self.reports().number {
-            self.hear(me, number)?;
+            self.record_peer_report(me, number)?;
         }
         let reports = self.reports();
-        Ok(reports.heard.get(&me) > Some(&reports.number))
+        Ok(reports.peer_numbers.get(&me) > Some(&reports.number))
     }
 }

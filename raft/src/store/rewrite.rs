@@ -32,7 +32,7 @@ pub fn rewrite_state(
     let fatal = Fatal::new(|_| {});
     forget_append_times(dir, fatal.clone()).map_err(|error| unreadable(dir, error))?;
     let store = Store::open(dir, identity, Presence::MustExist, fatal)?;
-    if store.newest().is_none() {
+    if store.last_term_and_index().is_none() {
         return Ok(());
     }
     replace(&store.disk.database, convert).map_err(|error| unreadable(dir, error))
@@ -70,7 +70,7 @@ fn replace(
         batch.delete_range_cf(log, index_key(0), index_key(last.index + 1));
         database.put_meta(&mut batch, key::PURGED, &last)?;
     }
-    database.delete_meta(&mut batch, key::IMAGE)?;
+    database.delete_meta(&mut batch, key::SNAPSHOT)?;
     database.write(batch)?;
     database.sync()
 }

@@ -19,14 +19,15 @@ use serde::{Deserialize, Serialize};
 
 use super::columns::{AFTER_ALL, JOURNAL, STATE, key};
 use super::disk::Disk;
-use super::image::{Builder, ImageFile, install, state_rows};
+use super::image::{Builder, SnapshotFile, install, state_rows};
 use crate::application::{
     Application, Applied, Column, EntryContext, EntryKind, Node, RestoreError, Row, StoredRow,
 };
-use crate::platform::off_runtime;
 use crate::platform::rocks::WriteBatch;
+use crate::platform::run_blocking;
 use crate::types::{
-    Body, Configured, Covered, Elected, ImageMeta, LogId, Record, StoredMembership, Types,
+    CommittedLeaderId, EntryRecord, LogId, MembershipRecord, PayloadRecord, SnapshotMeta,
+    SnapshotMetaRecord, StoredMembership, Types,
 };
 
 /// The approximate size limit of one write batch.
@@ -44,20 +45,20 @@ pub(crate) struct StateMachine {
     unwritten: u64,
     /// The state write cannot be deferred, because an entry started a term, changed the membership,
     /// deleted journal rows or returned state rows itself.
-    is_due: bool,
+    must_write_state: bool,
 }
 
 /// The last applied log ID and membership. It is written in the same batch as the state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AppliedRow {
-    pub(crate) covered: Covered,
+    pub(crate) covered: SnapshotMetaRecord,
     /// The highest member ID that has ever been in the membership. IDs are never reused, so a lower
     /// ID that is not in the membership belongs to a removed member.
     pub(crate) member_id_max: u64,
 }
 
 impl AppliedRow {
-    pub(super) fn after(self, covered: Covered) -> Self {
+    pub(super) fn advanced_to(self, covered: SnapshotMetaRecord) -> Self {
         let newest = covered
             .configured
             .membership
@@ -95,31 +96,31 @@ impl StateMachine {
         });
         let restored = application.restore(&mut rows);
         drop(rows);
-        restored.map_err(|error| disk.damaged(error.to_string()))?;
+        restored.map_err(|error| disk.corruption_error(error.to_string()))?;
         Ok(Self {
             disk,
             application,
             applied,
             unwritten: 0,
-            is_due: false,
+            must_write_state: false,
         })
     }
 
-    fn apply_one(&mut self, record: Record, batch: &mut WriteBatch) -> io::Result<Vec<u8>> {
+    fn apply_one(&mut self, record: EntryRecord, batch: &mut WriteBatch) -> io::Result<Vec<u8>> {
         let (kind, payload) = match record.body {
-            Body::FirstOfTerm => (EntryKind::FirstOfTerm, Bytes::new()),
-            Body::Normal(payload) => (
+            PayloadRecord::FirstOfTerm => (EntryKind::FirstOfTerm, Bytes::new()),
+            PayloadRecord::Normal(payload) => (
                 EntryKind::Normal {
                     opening: payload.opening,
                 },
                 payload.bytes,
             ),
-            Body::Membership(membership) => {
-                let configured = Configured {
+            PayloadRecord::Membership(membership) => {
+                let configured = MembershipRecord {
                     at: Some(record.at),
                     membership: membership.clone(),
                 };
-                self.applied = std::mem::take(&mut self.applied).after(Covered {
+                self.applied = std::mem::take(&mut self.applied).advanced_to(SnapshotMetaRecord {
                     last: Some(record.at),
                     configured,
                 });
@@ -140,14 +141,14 @@ impl StateMachine {
         let Applied {
             reply,
             rows,
-            journal_from,
+            journal_prune_before: journal_from,
             journal_truncate,
         } = applied.map_err(|_| {
             self.disk
-                .damaged(format!("applying entry {} panicked", entry.index))
+                .corruption_error(format!("applying entry {} panicked", entry.index))
         })?;
         self.unwritten += 1;
-        self.is_due |= !matches!(entry.kind, EntryKind::Normal { opening: false })
+        self.must_write_state |= !matches!(entry.kind, EntryKind::Normal { opening: false })
             || journal_from.is_some()
             || journal_truncate.is_some()
             || rows.iter().any(|row| row.column == Column::Application);
@@ -178,20 +179,20 @@ impl StateMachine {
     }
 
     /// Returns whether the state write can be deferred because a burst is in progress.
-    fn may_wait(&self) -> bool {
+    fn can_defer_state(&self) -> bool {
         let appended = self.disk.last_log_id().map_or(0, |last| last.index);
         let applied = self.applied.covered.last.map_or(0, |last| last.index);
-        !self.is_due && self.unwritten < UNWRITTEN_MAX && appended >= applied + BURST
+        !self.must_write_state && self.unwritten < UNWRITTEN_MAX && appended >= applied + BURST
     }
 
     fn put_state(&mut self, batch: &mut WriteBatch) -> io::Result<()> {
         let rows = catch_unwind(AssertUnwindSafe(|| self.application.take_rows()));
         let rows = rows.map_err(|_| {
             self.disk
-                .damaged("serializing the state panicked".to_owned())
+                .corruption_error("serializing the state panicked".to_owned())
         })?;
         self.put(rows, batch)?;
-        (self.unwritten, self.is_due) = (0, false);
+        (self.unwritten, self.must_write_state) = (0, false);
         let database = &self.disk.database;
         database.put_meta(batch, key::APPLIED, &self.applied)
     }
@@ -212,7 +213,7 @@ impl StateMachine {
         mut batch: WriteBatch,
         replies: &mut Vec<(ApplyResponder<Types>, Vec<u8>)>,
     ) -> io::Result<()> {
-        if !self.may_wait() {
+        if !self.can_defer_state() {
             self.put_state(&mut batch)?;
         }
         fail_point("state.before");
@@ -228,7 +229,7 @@ impl StateMachine {
 }
 
 impl RaftStateMachine<Types> for StateMachine {
-    type SnapshotData = ImageFile;
+    type SnapshotData = SnapshotFile;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -261,18 +262,22 @@ impl RaftStateMachine<Types> for StateMachine {
         Builder::start(self.disk.clone()).await
     }
 
-    async fn install_snapshot(&mut self, _meta: &ImageMeta, image: ImageFile) -> io::Result<()> {
+    async fn install_snapshot(
+        &mut self,
+        _meta: &SnapshotMeta,
+        snapshot: SnapshotFile,
+    ) -> io::Result<()> {
         self.write_state()?;
-        let (disk, arrived) = (self.disk.clone(), image.clone());
-        let mut rows = off_runtime(move || state_rows(&disk, &arrived))
+        let (disk, received) = (self.disk.clone(), snapshot.clone());
+        let mut rows = run_blocking(move || state_rows(&disk, &received))
             .await
             .map_err(io::Error::other)??;
         // Restore the application first. A snapshot that it rejects must not replace the stored
         // state.
         let restored = self.application.restore(&mut rows);
-        restored.map_err(|error| self.disk.damaged(error.to_string()))?;
+        restored.map_err(|error| self.disk.corruption_error(error.to_string()))?;
         let disk = self.disk.clone();
-        self.applied = off_runtime(move || install(&disk, &image))
+        self.applied = run_blocking(move || install(&disk, &snapshot))
             .await
             .map_err(io::Error::other)??;
         Ok(())
@@ -280,13 +285,13 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> io::Result<Option<Snapshot<Elected, u64, Node, ImageFile>>> {
-        let Some(pointer) = self.disk.image() else {
+    ) -> io::Result<Option<Snapshot<CommittedLeaderId, u64, Node, SnapshotFile>>> {
+        let Some(pointer) = self.disk.snapshot() else {
             return Ok(None);
         };
         Ok(Some(Snapshot {
             meta: pointer.meta()?,
-            snapshot: pointer.open(&self.disk.images),
+            snapshot: pointer.open(&self.disk.snapshot_dir),
         }))
     }
 }
@@ -301,7 +306,7 @@ mod tests {
     use crate::application::Payload;
     use crate::fatal::Fatal;
     use crate::store::{Identity, Presence, Store};
-    use crate::types::{Elected, Entry, EntryPayload};
+    use crate::types::{CommittedLeaderId, Entry, EntryPayload};
 
     /// Counts its entries, and writes each count into the journal.
     struct Count(u8);
@@ -339,7 +344,7 @@ mod tests {
 
     fn entry(index: u64) -> Entry {
         Entry {
-            log_id: LogId::new(Elected { term: 1, node: 1 }, index),
+            log_id: LogId::new(CommittedLeaderId { term: 1, node: 1 }, index),
             payload: EntryPayload::Normal(Payload::new(b"x".to_vec())),
         }
     }
@@ -350,7 +355,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn in_a_burst_the_state_is_written_later_but_before_an_image_and_at_its_end() {
+    async fn burst_defers_state_writes_until_snapshot_or_end() {
         let dir = TempDir::new().unwrap();
         let identity = Identity {
             cluster: "paper".to_owned(),
@@ -377,8 +382,8 @@ mod tests {
         // Simulate a crash: reopen the state machine and apply the entries again.
         let mut machine = opened();
         apply(&mut machine, 0..15).await;
-        let image = machine.get_snapshot_builder().await.build_snapshot().await;
-        let covered = image.unwrap().meta.last_log_id;
+        let snapshot = machine.get_snapshot_builder().await.build_snapshot().await;
+        let covered = snapshot.unwrap().meta.last_log_id;
         assert_eq!(covered.map(|last| last.index), Some(14));
         let mut machine = opened();
         apply(&mut machine, 15..20).await;

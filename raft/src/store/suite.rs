@@ -11,9 +11,9 @@ use crate::application::{Application, Applied, EntryContext, RestoreError, Store
 use crate::fatal::Fatal;
 use crate::types::Types;
 
-struct Forgetful;
+struct NoopApplication;
 
-impl Application for Forgetful {
+impl Application for NoopApplication {
     fn apply(&mut self, _entry: &EntryContext, _payload: &[u8]) -> Applied {
         Applied::default()
     }
@@ -26,17 +26,17 @@ impl Application for Forgetful {
     }
 }
 
-struct Fresh {
+struct FreshStoreBuilder {
     dir: TempDir,
-    made: AtomicU64,
+    next_id: AtomicU64,
 }
 
-impl StoreBuilder<Types, LogStore, StateMachine, Store> for Fresh {
+impl StoreBuilder<Types, LogStore, StateMachine, Store> for FreshStoreBuilder {
     async fn build(&self) -> Result<(Store, LogStore, StateMachine), StorageError<Types>> {
         let dir = self
             .dir
             .path()
-            .join(self.made.fetch_add(1, Ordering::Relaxed).to_string());
+            .join(self.next_id.fetch_add(1, Ordering::Relaxed).to_string());
         let identity = Identity {
             cluster: "suite".to_owned(),
             member: 0,
@@ -47,18 +47,18 @@ impl StoreBuilder<Types, LogStore, StateMachine, Store> for Fresh {
             Store::open(&dir, identity, Presence::MayBeNew, fatal).expect("a new store opens");
         let log = store.log();
         let state = store
-            .state_machine(Forgetful)
+            .state_machine(NoopApplication)
             .expect("an empty state restores");
         Ok((store, log, state))
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn our_stores_pass_openrafts_suite() {
+async fn store_passes_the_openraft_suite() {
     let dir = TempDir::new().expect("a directory");
-    Suite::test_all(Fresh {
+    Suite::test_all(FreshStoreBuilder {
         dir,
-        made: AtomicU64::new(0),
+        next_id: AtomicU64::new(0),
     })
     .await
     .expect("the suite passes");

@@ -42,8 +42,8 @@ impl Tail {
     /// Returns the entries in `indexes`, or `None` unless all of them are cached.
     pub(super) fn get(&self, indexes: Range<u64>) -> Option<Vec<Entry>> {
         let first = self.entries.front()?.0.log_id.index;
-        let place = |index: u64| usize::try_from(index.checked_sub(first)?).ok();
-        let (start, end) = (place(indexes.start)?, place(indexes.end)?);
+        let offset_of = |index: u64| usize::try_from(index.checked_sub(first)?).ok();
+        let (start, end) = (offset_of(indexes.start)?, offset_of(indexes.end)?);
         let found =
             (start <= end && end <= self.entries.len()).then(|| self.entries.range(start..end))?;
         Some(found.map(|(entry, _)| entry.clone()).collect())
@@ -53,14 +53,14 @@ impl Tail {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Elected, EntryPayload, LogId};
+    use crate::types::{CommittedLeaderId, EntryPayload, LogId};
 
     #[test]
-    fn it_gives_all_that_is_asked_for_or_nothing() {
-        let after = |pushed: &[u64], asked| {
+    fn get_returns_the_whole_range_or_none() {
+        let after = |pushed: &[u64], range| {
             let mut tail = Tail::default();
             for index in pushed {
-                let log_id = LogId::new(Elected { term: 1, node: 1 }, *index);
+                let log_id = LogId::new(CommittedLeaderId { term: 1, node: 1 }, *index);
                 tail.push(
                     Entry {
                         log_id,
@@ -70,7 +70,7 @@ mod tests {
                 );
             }
             Some(
-                tail.get(asked)?
+                tail.get(range)?
                     .iter()
                     .map(|entry| entry.log_id.index)
                     .collect::<Vec<_>>(),

@@ -10,37 +10,37 @@ use super::database::Database;
 use crate::platform::{Sender, Worker, worker};
 
 /// A callback that receives the result of the sync that covers a write.
-pub(super) type Waiting = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub(super) type SyncCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 pub(super) struct Wal {
     /// The queue of the WAL thread, or `None` once it is closed. A `None` message requests a flush
     /// without an fsync.
-    waiting: Mutex<Option<Sender<Option<Waiting>>>>,
+    queue: Mutex<Option<Sender<Option<SyncCallback>>>>,
     worker: Mutex<Option<Worker>>,
 }
 
 impl Wal {
     pub(super) fn start(database: Arc<Database>) -> io::Result<Self> {
-        let (sender, worker) = worker("raft-wal", move |group: Vec<Option<Waiting>>| {
-            let waiting: Vec<Waiting> = group.into_iter().flatten().collect();
+        let (sender, worker) = worker("raft-wal", move |group: Vec<Option<SyncCallback>>| {
+            let waiting: Vec<SyncCallback> = group.into_iter().flatten().collect();
             if waiting.is_empty() {
                 // A failed flush is already handled as a fatal error.
                 drop(database.flush())
             } else {
-                sync_for(&database, waiting)
+                sync_and_notify(&database, waiting)
             }
         })?;
         Ok(Self {
-            waiting: Mutex::new(Some(sender)),
+            queue: Mutex::new(Some(sender)),
             worker: Mutex::new(Some(worker)),
         })
     }
 
     /// Calls `done` after a sync that starts after this call. The caller must already have written
     /// its data.
-    pub(super) fn sync_then(&self, done: Waiting) {
+    pub(super) fn sync_then(&self, done: SyncCallback) {
         let sender = self
-            .waiting
+            .queue
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
@@ -55,8 +55,8 @@ impl Wal {
 
     /// Requests a flush to the WAL file without an fsync, so that earlier writes survive a process
     /// crash.
-    pub(super) fn write_soon(&self) {
-        let sender = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn flush_soon(&self) {
+        let sender = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(sender) = &*sender {
             // This fails only if the store has been closed.
             let _ = sender.send(None);
@@ -77,7 +77,7 @@ impl Wal {
 
     /// Lets the thread finish its queue, then joins it.
     pub(super) fn close(&self) {
-        self.waiting
+        self.queue
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
@@ -93,7 +93,7 @@ impl Wal {
     }
 }
 
-fn sync_for(database: &Database, group: Vec<Waiting>) {
+fn sync_and_notify(database: &Database, group: Vec<SyncCallback>) {
     fail_point("log.sync.before");
     let result = database.sync();
     fail_point("log.sync.after");
@@ -116,7 +116,7 @@ mod tests {
     use crate::application::Payload;
     use crate::fatal::Fatal;
     use crate::store::{Identity, Presence, Store};
-    use crate::types::{Elected, Entry, EntryPayload, LogId, Types};
+    use crate::types::{CommittedLeaderId, Entry, EntryPayload, LogId, Types};
 
     /// The write succeeds and is readable, but the sync that should cover it fails.
     #[tokio::test]
@@ -137,7 +137,7 @@ mod tests {
             held.recv().unwrap();
         }));
         before.recv().unwrap();
-        let log_id = LogId::new(Elected { term: 1, node: 1 }, 0);
+        let log_id = LogId::new(CommittedLeaderId { term: 1, node: 1 }, 0);
         let payload = EntryPayload::Normal(Payload::new(b"x".to_vec()));
         let (sender, acknowledged) = Types::oneshot();
         let mut log = store.log();

@@ -6,32 +6,34 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use aegis_updates_raft::pki::{Authority, Credentials};
 use http::StatusCode;
 
-use crate::network::{ask, stranger};
-use crate::support::{CLUSTER, SOON, World, agree, credentials, eventually, now, payload};
+use crate::network::{get_from_member_1, outsider};
+use crate::support::{
+    CLUSTER, SHORT_TIMEOUT, TestCluster, assert_converged, credentials, eventually, now, payload,
+};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_ca_is_replaced_under_writes_and_the_old_one_s_key_opens_nothing() {
-    let mut world = World::new();
+async fn ca_rotation_under_load_locks_out_the_old_ca() {
+    let mut world = TestCluster::new();
     let hosts = world.form(3).await;
-    agree(&[&hosts[0], &hosts[1], &hosts[2]]).await;
+    assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     let term = hosts[0].member.view().term;
-    let thief = stranger(2, CLUSTER, world.credentials(CLUSTER, 2), &hosts[0]).await;
+    let old_ca_peer = outsider(2, CLUSTER, world.credentials(CLUSTER, 2), &hosts[0]).await;
     let (old, new) = (&world.authority, Authority::create(CLUSTER, now()).unwrap());
     let both = format!("{}{}", old.certificate_pem, new.certificate_pem);
     let only = new.certificate_pem.clone();
     let replaced = AtomicBool::new(false);
     let replacing = async {
-        for (trusted, shown) in [(&both, old), (&both, &new), (&only, &new)] {
-            let answer = ask(&thief.member.peer_client(), "/health").await;
+        for (trusted, issuer) in [(&both, old), (&both, &new), (&only, &new)] {
+            let response = get_from_member_1(&old_ca_peer.member.peer_client(), "/health").await;
             assert_eq!(
-                answer.unwrap().0,
+                response.unwrap().0,
                 StatusCode::OK,
                 "the old CA is trusted until the last step"
             );
             for host in &hosts {
                 let credentials = Credentials {
                     authority_pem: trusted.clone(),
-                    ..credentials(shown, CLUSTER, host.member.id())
+                    ..credentials(issuer, CLUSTER, host.member.id())
                 };
                 host.member.renew(&credentials).unwrap();
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
@@ -47,18 +49,21 @@ async fn a_ca_is_replaced_under_writes_and_the_old_one_s_key_opens_nothing() {
     };
     let working = async {
         while !replaced.load(Ordering::Relaxed) {
-            let written = hosts[0].member.propose(payload("a", "1"), SOON).await;
+            let written = hosts[0]
+                .member
+                .propose(payload("a", "1"), SHORT_TIMEOUT)
+                .await;
             written.expect("every write succeeds");
             let client = hosts[2].member.peer_client();
-            let asked = ask(&client, "/health").await;
+            let asked = get_from_member_1(&client, "/health").await;
             asked.expect("every peer request succeeds");
         }
     };
     tokio::join!(replacing, working);
     // The connection that was opened with the old certificate is closed too.
-    let refused = ask(&thief.member.peer_client(), "/health").await;
+    let refused = get_from_member_1(&old_ca_peer.member.peer_client(), "/health").await;
     assert!(refused.is_err(), "{refused:?}");
-    agree(&[&hosts[0], &hosts[1], &hosts[2]]).await;
+    assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     assert_eq!(
         hosts[0].member.view().term,
         term,

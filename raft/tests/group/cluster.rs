@@ -5,17 +5,20 @@ use std::time::Duration;
 
 use aegis_updates_raft::application::{EntryKind, Payload};
 use aegis_updates_raft::member::{
-    ImagePolicy, MembershipError, TransferError, Unavailable, WriteError,
+    MembershipError, RaftSnapshotPolicy, TransferError, Unavailable, WriteError,
 };
 use aegis_updates_raft::view::Role;
 use tokio::time::Instant;
 
 use crate::support;
-use crate::support::{LATE, SOON, World, agree, eventually, leads, node, put};
+use crate::support::{
+    LONG_TIMEOUT, SHORT_TIMEOUT, TestCluster, assert_converged, eventually, node, put,
+    wait_until_leader,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_was_away_catches_up() {
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     let mut hosts = world.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     let away = hosts.pop().unwrap();
@@ -24,11 +27,8 @@ async fn a_follower_that_was_away_catches_up() {
         put(&hosts[0], "a", &value.to_string()).await.unwrap();
     }
     let back = world.start(3).await;
-    agree(&[&hosts[0], &hosts[1], &back]).await;
-    assert_eq!(
-        back.register.rows().get(b"a".as_slice()),
-        Some(&b"=49".to_vec())
-    );
+    assert_converged(&[&hosts[0], &hosts[1], &back]).await;
+    assert_eq!(back.app.rows().get(b"a".as_slice()), Some(&b"=49".to_vec()));
     assert!(
         hosts
             .iter()
@@ -37,15 +37,19 @@ async fn a_follower_that_was_away_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_application_sees_who_led_and_every_kind_of_entry() {
-    let mut world = World::new();
+async fn application_receives_the_leader_and_every_entry_kind() {
+    let mut world = TestCluster::new();
     let hosts = world.form(2).await;
     let opening = Payload::opening(b"open=1".to_vec());
-    hosts[0].member.propose(opening, SOON).await.unwrap();
+    hosts[0]
+        .member
+        .propose(opening, SHORT_TIMEOUT)
+        .await
+        .unwrap();
     let reply = put(&hosts[0], "a", "1").await.unwrap();
-    agree(&[&hosts[0], &hosts[1]]).await;
+    assert_converged(&[&hosts[0], &hosts[1]]).await;
 
-    let seen = hosts[1].register.0.lock().unwrap().seen.clone();
+    let seen = hosts[1].app.0.lock().unwrap().seen.clone();
     let indexes: Vec<u64> = seen.iter().map(|entry| entry.index).collect();
     assert_eq!(indexes, (0..=reply.index).collect::<Vec<_>>());
     let of_term = seen
@@ -74,13 +78,17 @@ async fn the_application_sees_who_led_and_every_kind_of_entry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_handed_over() {
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     let hosts = world.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     let before = hosts[0].member.view().term;
-    let term = hosts[0].member.transfer_leader(2, SOON).await.unwrap();
+    let term = hosts[0]
+        .member
+        .transfer_leader(2, SHORT_TIMEOUT)
+        .await
+        .unwrap();
     assert!(term > before);
-    leads(&hosts[1]).await;
+    wait_until_leader(&hosts[1]).await;
     put(&hosts[1], "a", "2").await.unwrap();
 
     let refused = put(&hosts[0], "a", "3").await;
@@ -88,16 +96,16 @@ async fn leadership_is_handed_over() {
     assert_eq!(refused, Err(not_written.clone()));
     let stale = hosts[1]
         .member
-        .propose_in_term(before, support::payload("a", "4"), SOON)
+        .propose_in_term(before, support::payload("a", "4"), SHORT_TIMEOUT)
         .await;
     assert_eq!(stale, Err(not_written));
-    let again = hosts[0].member.transfer_leader(3, SOON).await;
+    let again = hosts[0].member.transfer_leader(3, SHORT_TIMEOUT).await;
     assert_eq!(again, Err(TransferError::NotLeader));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_not_handed_to_a_member_that_is_down() {
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     let mut hosts = world.form(3).await;
     hosts.pop().unwrap().member.shutdown().await;
     put(&hosts[0], "a", "1").await.unwrap();
@@ -115,7 +123,7 @@ async fn leadership_is_not_handed_to_a_member_that_is_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_shuts_down_hands_over_first() {
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     let mut hosts = world.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     let term = hosts[0].member.view().term;
@@ -132,37 +140,37 @@ async fn a_leader_that_shuts_down_hands_over_first() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_are_linearizable_at_any_member() {
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     let hosts = world.form(3).await;
     for value in 0..20 {
         let reply = put(&hosts[0], "a", &value.to_string()).await.unwrap();
         for host in &hosts {
-            let index = host.member.read_index(SOON).await.unwrap();
+            let index = host.member.read_index(SHORT_TIMEOUT).await.unwrap();
             assert!(index >= reply.index);
-            let found = host.register.rows().get(b"a".as_slice()).cloned();
+            let found = host.app.rows().get(b"a".as_slice()).cloned();
             assert_eq!(found, Some(format!("={value}").into_bytes()));
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_quorum_every_answer_comes_in_time_and_says_what_it_knows() {
-    let mut world = World::new();
+async fn requests_fail_in_time_without_a_quorum() {
+    let mut world = TestCluster::new();
     let mut hosts = world.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     for host in hosts.drain(1..) {
         host.member.shutdown().await;
     }
     let leader = &hosts[0];
-    let asked = Instant::now();
+    let started = Instant::now();
     let first = leader
         .member
         .propose(support::payload("a", "2"), Duration::from_secs(2))
         .await;
     assert!(
-        asked.elapsed() < Duration::from_millis(2_300),
+        started.elapsed() < Duration::from_millis(2_300),
         "{:?}",
-        asked.elapsed()
+        started.elapsed()
     );
     let lost = WriteError::NotWritten(Unavailable::QuorumLost);
     assert!(
@@ -185,15 +193,15 @@ async fn without_quorum_every_answer_comes_in_time_and_says_what_it_knows() {
         "{read:?}"
     );
     assert_eq!(
-        leader.register.rows().get(b"a".as_slice()),
+        leader.app.rows().get(b"a".as_slice()),
         Some(&b"=1".to_vec())
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_far_behind_gets_an_image_and_survives_a_restart() {
-    let mut world = World::new();
-    world.images = ImagePolicy {
+async fn lagging_learner_installs_a_snapshot_and_survives_a_restart() {
+    let mut world = TestCluster::new();
+    world.snapshots = RaftSnapshotPolicy {
         entries: 50,
         log_bytes: u64::MAX,
         keep: 16,
@@ -204,29 +212,21 @@ async fn a_learner_far_behind_gets_an_image_and_survives_a_restart() {
             .await
             .unwrap();
     }
-    let images = world.store_dir(1).join("images");
+    let snapshot_dir = world.store_dir(1).join("images");
     eventually(
         "a snapshot is built and older ones are removed",
-        || matches!(support::files_in(&images).as_slice(), [one] if one.ends_with(".image")),
+        || matches!(support::files_in(&snapshot_dir).as_slice(), [one] if one.ends_with(".image")),
     )
     .await;
 
     let learner = world.start(2).await;
     hosts[0]
         .member
-        .add_learner(2, node(2, &learner.address), LATE)
+        .add_learner(2, node(2, &learner.address), LONG_TIMEOUT)
         .await
         .unwrap();
-    agree(&[&hosts[0], &learner]).await;
-    let first_seen = learner
-        .register
-        .0
-        .lock()
-        .unwrap()
-        .seen
-        .first()
-        .unwrap()
-        .index;
+    assert_converged(&[&hosts[0], &learner]).await;
+    let first_seen = learner.app.0.lock().unwrap().seen.first().unwrap().index;
     assert!(
         first_seen > 200,
         "the learner applied entries from {first_seen} instead of installing a snapshot"
@@ -239,31 +239,31 @@ async fn a_learner_far_behind_gets_an_image_and_survives_a_restart() {
     assert_eq!(all(&learner), all(&hosts[0]));
     assert_eq!(all(&learner).len(), 300);
 
-    let rows = learner.register.rows();
+    let rows = learner.app.rows();
     learner.member.shutdown().await;
     let learner = world.start(2).await;
-    assert_eq!(learner.register.rows(), rows);
+    assert_eq!(learner.app.rows(), rows);
     put(&hosts[0], "k0", "last").await.unwrap();
-    agree(&[&hosts[0], &learner]).await;
+    assert_converged(&[&hosts[0], &learner]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_restarts_with_what_it_had() {
-    let mut world = World::new();
+async fn restart_restores_the_applied_state() {
+    let mut world = TestCluster::new();
     let mut hosts = world.form(1).await;
     for value in 0..20 {
         put(&hosts[0], &value.to_string(), "x").await.unwrap();
     }
     let before = hosts.pop().unwrap();
-    let rows = before.register.rows();
+    let rows = before.app.rows();
     let applied = before.member.view().last_applied.unwrap();
     before.member.shutdown().await;
     let after = world.start(1).await;
-    assert_eq!(after.register.rows(), rows);
-    leads(&after).await;
+    assert_eq!(after.app.rows(), rows);
+    wait_until_leader(&after).await;
     put(&after, "more", "y").await.unwrap();
     // The state and `last_applied` are written atomically, so no entry is applied twice.
-    let first = after.register.0.lock().unwrap().seen[0].index;
+    let first = after.app.0.lock().unwrap().seen[0].index;
     assert_eq!(first, applied + 1);
     let backwards = after.member.journal(&[], &[0xff; 9], 1, true).unwrap();
     assert_eq!(backwards.first().unwrap().1, b"more=y");
@@ -271,34 +271,37 @@ async fn a_member_restarts_with_what_it_had() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_changes_one_at_a_time() {
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     let hosts = world.form(3).await;
     let leader = &hosts[0].member;
-    let follower = hosts[1].member.demote(3, SOON).await;
+    let follower = hosts[1].member.demote(3, SHORT_TIMEOUT).await;
     assert_eq!(follower, Err(MembershipError::NotLeader));
-    let (first, second) = tokio::join!(leader.demote(3, LATE), leader.demote(2, LATE));
+    let (first, second) = tokio::join!(
+        leader.demote(3, LONG_TIMEOUT),
+        leader.demote(2, LONG_TIMEOUT)
+    );
     assert_eq!((first, second), (Ok(()), Err(MembershipError::InProgress)));
     let view = leader.view();
     assert_eq!((view.voters, view.learners), ([1, 2].into(), [3].into()));
     assert!(!view.membership_changing);
     assert!(matches!(
-        leader.remove(1, SOON).await,
+        leader.remove(1, SHORT_TIMEOUT).await,
         Err(MembershipError::Refused(_))
     ));
-    leader.promote(3, LATE).await.unwrap();
+    leader.promote(3, LONG_TIMEOUT).await.unwrap();
     assert_eq!(leader.view().voters, [1, 2, 3].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_knows_since_when_its_group_did_not_get_on() {
-    let mut world = World::new();
+async fn idle_since_ignores_blank_entries_and_survives_restarts() {
+    let mut world = TestCluster::new();
     let mut hosts = world.form(1).await;
     let reply = put(&hosts[0], "a", "1").await.unwrap();
     let host = hosts.pop().unwrap();
     assert_eq!(host.member.idle_since().unwrap().index, reply.index);
     let opening = host
         .member
-        .propose(Payload::opening(b"open=1".to_vec()), SOON)
+        .propose(Payload::opening(b"open=1".to_vec()), SHORT_TIMEOUT)
         .await
         .unwrap();
     // An applied opening entry counts, because it has reported the idle time before it.
@@ -308,21 +311,25 @@ async fn a_member_knows_since_when_its_group_did_not_get_on() {
     host.member.shutdown().await;
     let again = world.start(1).await;
     // The new term's blank entry does not count.
-    leads(&again).await;
+    wait_until_leader(&again).await;
     assert_eq!(again.member.idle_since().as_ref(), Some(&opened));
 
     again.member.shutdown().await;
     let last = world.start(1).await;
-    leads(&last).await;
+    wait_until_leader(&last).await;
     assert_eq!(last.member.idle_since().as_ref(), Some(&opened));
-    let signs = last.member.signs_of_life();
-    assert_eq!(signs.len(), 3, "a majority elected both leaders: {signs:?}");
-    assert!(signs.is_sorted_by_key(|sign| sign.index));
+    let evidence = last.member.quorum_evidence();
+    assert_eq!(
+        evidence.len(),
+        3,
+        "a majority elected both leaders: {evidence:?}"
+    );
+    assert!(evidence.is_sorted_by_key(|sign| sign.index));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_application_that_panics_ends_the_member_instead_of_leaving_it_half_alive() {
-    let mut world = World::new();
+async fn application_panic_is_fatal() {
+    let mut world = TestCluster::new();
     let hosts = world.form(1).await;
     let died = put(&hosts[0], "panic", "1").await;
     assert_eq!(died, Err(WriteError::OutcomeUnknown));
@@ -330,7 +337,7 @@ async fn an_application_that_panics_ends_the_member_instead_of_leaving_it_half_a
         !hosts[0].failures.lock().unwrap().is_empty()
     })
     .await;
-    let told = hosts[0].failures.lock().unwrap().clone();
-    assert!(told[0].contains("panicked"), "{told:?}");
+    let reasons = hosts[0].failures.lock().unwrap().clone();
+    assert!(reasons[0].contains("panicked"), "{reasons:?}");
     assert!(put(&hosts[0], "a", "1").await.is_err());
 }

@@ -8,14 +8,16 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::member::{ImagePolicy, Member, Peers, Settings};
+use aegis_updates_raft::member::{Member, PeerSettings, RaftSnapshotPolicy, Settings};
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_raft::store::{Presence, Store};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use crate::support;
-use crate::support::{CLUSTER, LATE, Register, SOON, TIMING, identity, node, payload};
+use crate::support::{
+    CLUSTER, KvApplication, LONG_TIMEOUT, SHORT_TIMEOUT, TIMING, identity, node, payload,
+};
 
 const DIR: &str = "RAFT_CRASH_DIR";
 const WRITERS: u64 = 8;
@@ -45,7 +47,7 @@ async fn write(member: Member, writer: u64, first: usize) {
     for count in first.. {
         let key = format!("w{writer}-{count}");
         if member
-            .propose(payload(&key, &"v".repeat(500)), SOON)
+            .propose(payload(&key, &"v".repeat(500)), SHORT_TIMEOUT)
             .await
             .is_ok()
         {
@@ -54,12 +56,12 @@ async fn write(member: Member, writer: u64, first: usize) {
     }
 }
 
-async fn start(dir: &Path, fatal: Fatal) -> (Member, Register) {
+async fn start(dir: &Path, fatal: Fatal) -> (Member, KvApplication) {
     let store = Store::open(dir, identity(1), Presence::MayBeNew, fatal).unwrap();
     let authority = Authority::create(CLUSTER, support::now()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let peers = Peers {
+    let peers = PeerSettings {
         listener,
         credentials: support::credentials(&authority, CLUSTER, 1),
         handler: Arc::new(|_, _| unreachable!("a single member receives no peer requests")),
@@ -69,16 +71,16 @@ async fn start(dir: &Path, fatal: Fatal) -> (Member, Register) {
         addresses: BTreeMap::new(),
         faults: None,
     };
-    let images = ImagePolicy {
+    let snapshots = RaftSnapshotPolicy {
         entries: 200,
         log_bytes: u64::MAX,
         keep: 50,
     };
-    let register = Register::default();
+    let register = KvApplication::default();
     let member = Member::start(
         Settings {
             timing: TIMING,
-            images,
+            snapshots,
         },
         store,
         register.clone(),
@@ -113,7 +115,7 @@ fn spawn(mut command: Command, dir: &Path) -> Child {
 
 /// Reads the child's output and kills the child after `enough` acknowledgements. Returns the
 /// acknowledged keys and the child's fatal error, if any.
-fn listen(child: &mut Child, enough: usize) -> (Vec<String>, Option<String>) {
+fn read_acknowledged(child: &mut Child, enough: usize) -> (Vec<String>, Option<String>) {
     let mut acknowledged = Vec::new();
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         let line = line.unwrap();
@@ -133,10 +135,10 @@ fn listen(child: &mut Child, enough: usize) -> (Vec<String>, Option<String>) {
 }
 
 /// Reopens the store and asserts that it contains every acknowledged key.
-async fn check(dir: &Path, acknowledged: &[String]) {
+async fn assert_keys_present(dir: &Path, acknowledged: &[String]) {
     let fatal = Fatal::new(|reason| panic!("{reason}"));
     let (member, register) = start(dir, fatal).await;
-    member.read_index(LATE).await.unwrap();
+    member.read_index(LONG_TIMEOUT).await.unwrap();
     let rows = register.rows();
     let lost: Vec<_> = acknowledged
         .iter()
@@ -152,31 +154,31 @@ async fn check(dir: &Path, acknowledged: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn killed_at_any_moment_nothing_acknowledged_is_lost() {
+async fn sigkill_loses_no_acknowledged_write() {
     let dir = TempDir::new().unwrap();
     let mut acknowledged = Vec::new();
     for round in 0..ROUNDS {
         // Kill at a different point in each round, across several snapshots and log purges.
         let enough = 37 + 311 * round;
         let mut child = spawn(Command::new(std::env::current_exe().unwrap()), dir.path());
-        let (more, fatal) = listen(&mut child, enough);
+        let (more, fatal) = read_acknowledged(&mut child, enough);
         child.wait().unwrap();
         assert_eq!(fatal, None);
         assert!(more.len() >= enough);
         acknowledged.extend(more);
-        check(dir.path(), &acknowledged).await;
+        assert_keys_present(dir.path(), &acknowledged).await;
     }
 }
 
 /// A file-size limit stands in for a full disk: the write-ahead log cannot grow any more.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_write_ends_the_process_and_loses_nothing_acknowledged() {
+async fn disk_failure_exits_and_loses_no_acknowledged_write() {
     let dir = TempDir::new().unwrap();
     let mut command = Command::new("bash");
     command.args(["-c", "trap '' XFSZ; ulimit -f 1024; exec \"$0\" \"$@\""]);
     command.arg(std::env::current_exe().unwrap());
     let mut child = spawn(command, dir.path());
-    let (acknowledged, fatal) = listen(&mut child, usize::MAX);
+    let (acknowledged, fatal) = read_acknowledged(&mut child, usize::MAX);
     let status = child.wait().unwrap();
     assert_eq!(status.code(), Some(70), "{fatal:?}");
     assert!(fatal.is_some());
@@ -185,5 +187,5 @@ async fn a_failed_write_ends_the_process_and_loses_nothing_acknowledged() {
         "only {} acknowledged before the limit",
         acknowledged.len()
     );
-    check(dir.path(), &acknowledged).await;
+    assert_keys_present(dir.path(), &acknowledged).await;
 }

@@ -4,10 +4,10 @@
 use aegis_updates_raft::member::Timing;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::support::{Host, World, eventually, leads, node, put};
+use crate::support::{Host, TestCluster, eventually, node, put, wait_until_leader};
 
 /// The election timeout is longer than the test's own timeout, so only a fast failover can pass.
-const PATIENT: Timing = Timing {
+const SLOW_ELECTIONS: Timing = Timing {
     heartbeat_ms: 100,
     election_min_ms: 60_000,
     election_max_ms: 90_000,
@@ -19,30 +19,30 @@ fn runtime() -> Runtime {
 }
 
 #[test]
-fn a_leader_whose_process_ends_is_replaced_before_its_lease_is_over() {
-    let (leaving, staying) = (runtime(), runtime());
-    let mut world = World::new();
-    world.timing = PATIENT;
-    let first = leaving.block_on(async {
+fn exited_leader_is_replaced_before_its_lease_expires() {
+    let (leader_runtime, follower_runtime) = (runtime(), runtime());
+    let mut world = TestCluster::new();
+    world.timing = SLOW_ELECTIONS;
+    let first = leader_runtime.block_on(async {
         let first = world.start(1).await;
         first.member.init(node(1, &first.address)).await.unwrap();
-        leads(&first).await;
+        wait_until_leader(&first).await;
         first
     });
-    staying.block_on(async {
+    follower_runtime.block_on(async {
         let hosts = world.grow(first, 3).await;
-        leads(&hosts[0]).await;
+        wait_until_leader(&hosts[0]).await;
         // Retry, because the newly promoted voters may not have acknowledged the leader yet.
         while put(&hosts[0], "before", "it ends").await.is_err() {}
         // Stop all of the leader's tasks and sockets abruptly, as a process exit would.
-        leaving.shutdown_background();
-        let mut left = hosts[1..].iter();
-        let has_lead = |host: &Host| host.member.view().leader == Some(host.member.id());
+        leader_runtime.shutdown_background();
+        let mut followers = hosts[1..].iter();
+        let is_leader = |host: &Host| host.member.view().leader == Some(host.member.id());
         eventually("another member is the leader", || {
-            left.clone().any(has_lead)
+            followers.clone().any(is_leader)
         })
         .await;
-        let leader = left.find(|host| has_lead(host)).unwrap();
+        let leader = followers.find(|host| is_leader(host)).unwrap();
         while put(leader, "after", "it ended").await.is_err() {}
     });
 }

@@ -2,22 +2,24 @@
 
 use std::time::Duration;
 
-use aegis_updates_raft::network::{Kind, Verdict};
+use aegis_updates_raft::network::{FaultAction, MessageKind};
 use http::{Request, StatusCode};
 use hyper::body::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::network::cut_world;
-use crate::support::{Host, LATE, SOON, TIMING, World, agree, eventually, put};
+use crate::network::cluster_with_faults;
+use crate::support::{
+    Host, LONG_TIMEOUT, SHORT_TIMEOUT, TIMING, TestCluster, assert_converged, eventually, put,
+};
 
 /// The upper limit of the adaptive election timeout.
 const ADAPTIVE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
-fn isolate_member_3(from: u64, to: u64, _: Kind) -> Verdict {
+fn isolate_member_3(from: u64, to: u64, _: MessageKind) -> FaultAction {
     if from == 3 || to == 3 {
-        Verdict::Drop
+        FaultAction::Drop
     } else {
-        Verdict::Pass
+        FaultAction::Pass
     }
 }
 
@@ -25,7 +27,7 @@ fn isolate_member_3(from: u64, to: u64, _: Kind) -> Verdict {
 async fn election_timeout_grows_after_a_heartbeat_gap() {
     let fixed_timeout_max = Duration::from_millis(2 * TIMING.election_max_ms);
     assert!(fixed_timeout_max < ADAPTIVE_TIMEOUT_MAX);
-    let (_world, cut, hosts) = cut_world().await;
+    let (_world, cut, hosts) = cluster_with_faults().await;
     let contact_age = || hosts[2].member.leader_contact_age().unwrap();
 
     // The timeout is three times the longest recent gap, so this gap raises it to its limit.
@@ -35,12 +37,12 @@ async fn election_timeout_grows_after_a_heartbeat_gap() {
     cut.set(None);
     eventually("member 3 receives a heartbeat", || contact_age() < gap).await;
     put(&hosts[0], "a", "2").await.unwrap();
-    agree(&[&hosts[0], &hosts[2]]).await;
+    assert_converged(&[&hosts[0], &hosts[2]]).await;
 
-    let pre_votes = cut.asked(3, Kind::PreVote);
+    let pre_votes = cut.sent(3, MessageKind::PreVote);
     cut.set(Some(isolate_member_3));
     eventually("member 3 starts a pre-vote", || {
-        cut.asked(3, Kind::PreVote) > pre_votes
+        cut.sent(3, MessageKind::PreVote) > pre_votes
     })
     .await;
     let waited = contact_age();
@@ -52,14 +54,17 @@ async fn election_timeout_grows_after_a_heartbeat_gap() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_transfer_flag_overrides_the_leader_lease() {
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     // The leases must not expire during the test.
     world.timing.election_min_ms = 60_000;
     world.timing.election_max_ms = 90_000;
     let hosts = world.form(3).await;
-    let index = hosts[0].member.read_index(LATE).await.unwrap();
+    let index = hosts[0].member.read_index(LONG_TIMEOUT).await.unwrap();
     for host in &hosts {
-        host.member.applied(index, LATE).await.unwrap();
+        host.member
+            .wait_until_applied(index, LONG_TIMEOUT)
+            .await
+            .unwrap();
     }
     let term = hosts[0].member.view().term;
 
@@ -111,7 +116,10 @@ async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transf
         .header("x-heard", 0)
         .body(Bytes::from(body.unwrap()));
     let client = candidate.member.peer_client();
-    let response = client.request(voter, request.unwrap(), SOON).await.unwrap();
+    let response = client
+        .request(voter, request.unwrap(), SHORT_TIMEOUT)
+        .await
+        .unwrap();
     assert_eq!(response.status(), StatusCode::OK);
     let response: VoteResponse = rmp_serde::from_slice(response.body()).unwrap();
     response.granted

@@ -4,12 +4,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::member::{Member, Peers, Settings, Unavailable, WriteError};
+use aegis_updates_raft::member::{Member, PeerSettings, Settings, Unavailable, WriteError};
 use aegis_updates_raft::network::{
-    Faults, JOIN, Kind, PeerClient, PeerError, Verdict, ask_to_join,
+    FaultAction, Faults, JOIN, MessageKind, PeerClient, PeerError, request_join,
 };
 use aegis_updates_raft::pki::{
-    Authority, Credentials, Request as Signing, fingerprint, public_key,
+    Authority, Credentials, Request as Signing, fingerprint, public_key_hash,
 };
 use aegis_updates_raft::store::{Identity, Presence, Store};
 use aegis_updates_raft::view::Role;
@@ -21,17 +21,18 @@ use tokio::net::TcpListener;
 
 use crate::support;
 use crate::support::{
-    CLUSTER, Host, LATE, Register, SOON, TIMING, World, agree, eventually, leads, now, put,
+    CLUSTER, Host, KvApplication, LONG_TIMEOUT, SHORT_TIMEOUT, TIMING, TestCluster,
+    assert_converged, eventually, now, put, wait_until_leader,
 };
 
 /// A member outside the test cluster, with credentials chosen by the test. It uses the target's
 /// address for member 1.
-pub struct Stranger {
+pub struct Outsider {
     pub member: Member,
     _dir: TempDir,
 }
 
-pub async fn stranger(id: u64, cluster: &str, credentials: Credentials, target: &Host) -> Stranger {
+pub async fn outsider(id: u64, cluster: &str, credentials: Credentials, target: &Host) -> Outsider {
     let dir = TempDir::new().unwrap();
     let identity = Identity {
         cluster: cluster.to_owned(),
@@ -39,7 +40,7 @@ pub async fn stranger(id: u64, cluster: &str, credentials: Credentials, target: 
         incarnation: 1,
     };
     let store = Store::open(dir.path(), identity, Presence::MayBeNew, Fatal::new(|_| {})).unwrap();
-    let peers = Peers {
+    let peers = PeerSettings {
         listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
         credentials,
         handler: Arc::new(|_, _| unreachable!("the outsider receives no requests")),
@@ -51,48 +52,51 @@ pub async fn stranger(id: u64, cluster: &str, credentials: Credentials, target: 
     };
     let settings = Settings {
         timing: TIMING,
-        images: Default::default(),
+        snapshots: Default::default(),
     };
-    let member = Member::start(settings, store, Register::default(), peers)
+    let member = Member::start(settings, store, KvApplication::default(), peers)
         .await
         .unwrap();
-    Stranger { member, _dir: dir }
+    Outsider { member, _dir: dir }
 }
 
 fn get(path: &str) -> Request<Bytes> {
     Request::get(path).body(Bytes::new()).unwrap()
 }
 
-pub async fn ask(client: &PeerClient, path: &str) -> Result<(StatusCode, String), PeerError> {
-    let answer = client.request(1, get(path), SOON).await?;
+pub async fn get_from_member_1(
+    client: &PeerClient,
+    path: &str,
+) -> Result<(StatusCode, String), PeerError> {
+    let response = client.request(1, get(path), SHORT_TIMEOUT).await?;
     Ok((
-        answer.status(),
-        String::from_utf8(answer.body().to_vec()).unwrap(),
+        response.status(),
+        String::from_utf8(response.body().to_vec()).unwrap(),
     ))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_reach_the_products_routes_of_each_other() {
-    let mut world = World::new();
+async fn members_can_call_application_routes() {
+    let mut world = TestCluster::new();
     let hosts = world.form(2).await;
-    let answer = ask(&hosts[1].member.peer_client(), "/health")
+    let response = get_from_member_1(&hosts[1].member.peer_client(), "/health")
         .await
         .unwrap();
     assert_eq!(
-        answer,
+        response,
         (StatusCode::OK, "1 heard /health from member 2".to_owned())
     );
     let nowhere = hosts[1]
         .member
         .peer_client()
-        .request(9, get("/health"), SOON)
+        .request(9, get("/health"), SHORT_TIMEOUT)
         .await;
     assert_eq!(nowhere.unwrap_err(), PeerError::Unknown(9));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_of_another_ca_is_refused() {
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     let hosts = world.form(1).await;
     let other = Authority::create(CLUSTER, now()).unwrap();
     // The outsider trusts our CA, so the rejection must come from our listener.
@@ -100,28 +104,28 @@ async fn a_certificate_of_another_ca_is_refused() {
         authority_pem: world.authority.certificate_pem.clone(),
         ..support::credentials(&other, CLUSTER, 2)
     };
-    let stranger = stranger(2, CLUSTER, trusting, &hosts[0]).await;
-    let refused = ask(&stranger.member.peer_client(), "/health").await;
+    let outsider = outsider(2, CLUSTER, trusting, &hosts[0]).await;
+    let refused = get_from_member_1(&outsider.member.peer_client(), "/health").await;
     assert!(refused.is_err(), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_that_names_another_cluster_is_refused() {
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     let hosts = world.form(1).await;
     let credentials = world.credentials("rock", 2);
-    let stranger = stranger(2, CLUSTER, credentials, &hosts[0]).await;
-    let refused = ask(&stranger.member.peer_client(), "/health").await;
+    let outsider = outsider(2, CLUSTER, credentials, &hosts[0]).await;
+    let refused = get_from_member_1(&outsider.member.peer_client(), "/health").await;
     assert!(refused.is_err(), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_listener_with_the_name_of_another_member_is_not_spoken_to() {
-    let mut world = World::new();
+async fn client_rejects_a_server_with_the_wrong_member_id() {
+    let mut world = TestCluster::new();
     let hosts = world.form(2).await;
     let credentials = world.credentials(CLUSTER, 3);
-    let stranger = stranger(3, CLUSTER, credentials, &hosts[1]).await;
-    let refused = ask(&stranger.member.peer_client(), "/health")
+    let outsider = outsider(3, CLUSTER, credentials, &hosts[1]).await;
+    let refused = get_from_member_1(&outsider.member.peer_client(), "/health")
         .await
         .unwrap_err();
     let PeerError::NotSent { reason, .. } = &refused else {
@@ -135,41 +139,47 @@ async fn a_listener_with_the_name_of_another_member_is_not_spoken_to() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_member_is_refused_everywhere() {
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     let hosts = world.form(3).await;
     // Member 3 can be promoted without its own acknowledgement, so it may not know any addresses
     // yet.
-    agree(&[&hosts[0], &hosts[2]]).await;
+    assert_converged(&[&hosts[0], &hosts[2]]).await;
     let removed = hosts[2].member.peer_client();
-    assert_eq!(ask(&removed, "/health").await.unwrap().0, StatusCode::OK);
-    hosts[0].member.remove(3, LATE).await.unwrap();
+    assert_eq!(
+        get_from_member_1(&removed, "/health").await.unwrap().0,
+        StatusCode::OK
+    );
+    hosts[0].member.remove(3, LONG_TIMEOUT).await.unwrap();
     for path in ["/health", "/raft/v1/vote", JOIN] {
         assert_eq!(
-            ask(&removed, path).await.unwrap().0,
+            get_from_member_1(&removed, path).await.unwrap().0,
             StatusCode::FORBIDDEN,
             "{path}"
         );
     }
     put(&hosts[0], "a", "1").await.unwrap();
-    agree(&[&hosts[0], &hosts[1]]).await;
+    assert_converged(&[&hosts[0], &hosts[1]]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certified_member_that_is_not_admitted_yet_reaches_only_join() {
-    let mut world = World::new();
+async fn unadmitted_member_can_join_but_not_call_the_application() {
+    let mut world = TestCluster::new();
     let hosts = world.form(1).await;
     let credentials = world.credentials(CLUSTER, 7);
-    let newcomer = stranger(7, CLUSTER, credentials, &hosts[0]).await;
+    let newcomer = outsider(7, CLUSTER, credentials, &hosts[0]).await;
     let client = newcomer.member.peer_client();
-    assert_eq!(ask(&client, JOIN).await.unwrap().0, StatusCode::OK);
     assert_eq!(
-        ask(&client, "/health").await.unwrap().0,
+        get_from_member_1(&client, JOIN).await.unwrap().0,
+        StatusCode::OK
+    );
+    assert_eq!(
+        get_from_member_1(&client, "/health").await.unwrap().0,
         StatusCode::FORBIDDEN
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_may_not_speak_for_another() {
+async fn vote_request_for_another_member_is_rejected() {
     #[derive(Serialize)]
     struct Ballot {
         term: u64,
@@ -177,12 +187,12 @@ async fn a_member_may_not_speak_for_another() {
         committed: bool,
     }
     #[derive(Serialize)]
-    struct Ask {
+    struct VoteRequest {
         ballot: Ballot,
         last: Option<u64>,
         leadership_transfer: bool,
     }
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     let hosts = world.form(3).await;
     let term = hosts[0].member.view().term;
     let ballot = Ballot {
@@ -190,7 +200,7 @@ async fn a_member_may_not_speak_for_another() {
         node: 3,
         committed: false,
     };
-    let forged = rmp_serde::to_vec_named(&Ask {
+    let forged = rmp_serde::to_vec_named(&VoteRequest {
         ballot,
         last: None,
         leadership_transfer: true,
@@ -200,88 +210,96 @@ async fn a_member_may_not_speak_for_another() {
         .header("x-heard", 0)
         .body(Bytes::from(forged))
         .unwrap();
-    let answer = hosts[1]
+    let response = hosts[1]
         .member
         .peer_client()
-        .request(1, request, SOON)
+        .request(1, request, SHORT_TIMEOUT)
         .await
         .unwrap();
-    assert_eq!(answer.status(), StatusCode::FORBIDDEN);
+    assert_eq!(response.status(), StatusCode::FORBIDDEN);
     let malformed = Request::post("/raft/v1/vote")
         .header("x-heard", 0)
         .body(Bytes::from_static(b"?"))
         .unwrap();
-    let answer = hosts[1]
+    let response = hosts[1]
         .member
         .peer_client()
-        .request(1, malformed, SOON)
+        .request(1, malformed, SHORT_TIMEOUT)
         .await
         .unwrap();
-    assert_eq!(answer.status(), StatusCode::BAD_REQUEST);
+    assert_eq!(response.status(), StatusCode::BAD_REQUEST);
     assert_eq!(hosts[0].member.view().term, term);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_with_the_token_may_ask_to_join_and_nothing_else() {
-    let mut world = World::new();
+async fn anonymous_host_can_only_call_join() {
+    let mut world = TestCluster::new();
     let hosts = world.form(1).await;
     let address = &hosts[0].address;
     let ours = fingerprint(&world.authority.certificate_pem).unwrap();
-    let answer = ask_to_join(address, ours, get(JOIN), SOON).await.unwrap();
+    let response = request_join(address, ours, get(JOIN), SHORT_TIMEOUT)
+        .await
+        .unwrap();
     assert_eq!(
-        answer.body(),
+        response.body(),
         "1 heard /join from a peer without a certificate"
     );
     for path in ["/health", "/raft/v1/append"] {
-        let answer = ask_to_join(address, ours, get(path), SOON).await.unwrap();
-        assert_eq!(answer.status(), StatusCode::FORBIDDEN, "{path}");
+        let response = request_join(address, ours, get(path), SHORT_TIMEOUT)
+            .await
+            .unwrap();
+        assert_eq!(response.status(), StatusCode::FORBIDDEN, "{path}");
     }
     let other = Authority::create(CLUSTER, now()).unwrap();
     let theirs = fingerprint(&other.certificate_pem).unwrap();
-    assert!(ask_to_join(address, theirs, get(JOIN), SOON).await.is_err());
+    assert!(
+        request_join(address, theirs, get(JOIN), SHORT_TIMEOUT)
+            .await
+            .is_err()
+    );
 }
 
 /// A fault injector whose rule can be changed while the cluster runs. It also records every
 /// message.
 #[derive(Default)]
-pub struct Cut {
+pub struct FaultInjector {
     rule: Mutex<Option<Rule>>,
-    asked: Mutex<Vec<(u64, Kind)>>,
+    sent: Mutex<Vec<(u64, MessageKind)>>,
 }
 
-type Rule = fn(u64, u64, Kind) -> Verdict;
+type Rule = fn(u64, u64, MessageKind) -> FaultAction;
 
-impl Cut {
+impl FaultInjector {
     pub fn set(&self, rule: Option<Rule>) {
         *self.rule.lock().unwrap() = rule;
     }
 
     /// Returns how many messages of this kind `from` has sent.
-    pub fn asked(&self, from: u64, kind: Kind) -> usize {
-        let asked = self.asked.lock().unwrap();
+    pub fn sent(&self, from: u64, kind: MessageKind) -> usize {
+        let asked = self.sent.lock().unwrap();
         asked.iter().filter(|sent| **sent == (from, kind)).count()
     }
 }
 
-impl Faults for Cut {
-    fn before(&self, from: u64, to: u64, kind: Kind) -> Verdict {
-        self.asked.lock().unwrap().push((from, kind));
+impl Faults for FaultInjector {
+    fn before(&self, from: u64, to: u64, kind: MessageKind) -> FaultAction {
+        self.sent.lock().unwrap().push((from, kind));
         self.rule
             .lock()
             .unwrap()
-            .map_or(Verdict::Pass, |rule| rule(from, to, kind))
+            .map_or(FaultAction::Pass, |rule| rule(from, to, kind))
     }
 }
 
-pub async fn cut_world() -> (World, Arc<Cut>, Vec<Host>) {
-    let mut world = World::new();
-    let cut = Arc::new(Cut::default());
-    world.faults = Some(cut.clone());
+pub async fn cluster_with_faults() -> (TestCluster, Arc<FaultInjector>, Vec<Host>) {
+    let mut world = TestCluster::new();
+    let faults = Arc::new(FaultInjector::default());
+    world.faults = Some(faults.clone());
     let hosts = world.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     // A member that is isolated before it learns that it is a voter would never campaign.
-    agree(&hosts.iter().collect::<Vec<_>>()).await;
-    (world, cut, hosts)
+    assert_converged(&hosts.iter().collect::<Vec<_>>()).await;
+    (world, faults, hosts)
 }
 
 /// Waits until member 2 or 3 is the leader and has a quorum, and returns it.
@@ -293,18 +311,18 @@ async fn successor(hosts: &[Host]) -> &Host {
     })
     .await;
     let leader = others.iter().find(leading).unwrap();
-    leads(leader).await;
+    wait_until_leader(leader).await;
     leader
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_cut_off_is_replaced_and_comes_back_as_a_follower() {
-    let (_world, cut, hosts) = cut_world().await;
-    cut.set(Some(|from, to, _| {
+async fn isolated_leader_is_replaced_and_rejoins_as_follower() {
+    let (_world, faults, hosts) = cluster_with_faults().await;
+    faults.set(Some(|from, to, _| {
         if from == 1 || to == 1 {
-            Verdict::Drop
+            FaultAction::Drop
         } else {
-            Verdict::Pass
+            FaultAction::Pass
         }
     }));
     let leader = successor(&hosts).await;
@@ -314,14 +332,14 @@ async fn a_leader_cut_off_is_replaced_and_comes_back_as_a_follower() {
         refused,
         Err(WriteError::NotWritten(Unavailable::QuorumLost))
     );
-    cut.set(None);
+    faults.set(None);
     eventually("the old leader is a follower", || {
         hosts[0].member.view().role == Role::Follower
     })
     .await;
-    agree(&[leader, &hosts[0], &hosts[1], &hosts[2]]).await;
+    assert_converged(&[leader, &hosts[0], &hosts[1], &hosts[2]]).await;
     assert_eq!(
-        hosts[0].register.rows().get(b"a".as_slice()),
+        hosts[0].app.rows().get(b"a".as_slice()),
         Some(&b"=2".to_vec())
     );
 }
@@ -329,58 +347,58 @@ async fn a_leader_cut_off_is_replaced_and_comes_back_as_a_follower() {
 /// The leader's heartbeats still arrive, so without `quorum_loss_probe_interval` the followers
 /// would never start an election.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_heard_but_hears_nothing_is_replaced() {
-    let (_world, cut, hosts) = cut_world().await;
-    cut.set(Some(|_, to, _| {
+async fn leader_that_can_send_but_not_receive_is_replaced() {
+    let (_world, faults, hosts) = cluster_with_faults().await;
+    faults.set(Some(|_, to, _| {
         if to == 1 {
-            Verdict::Drop
+            FaultAction::Drop
         } else {
-            Verdict::Pass
+            FaultAction::Pass
         }
     }));
     let leader = successor(&hosts).await;
     put(leader, "a", "2").await.unwrap();
-    cut.set(None);
-    agree(&[leader, &hosts[0], &hosts[1], &hosts[2]]).await;
+    faults.set(None);
+    assert_converged(&[leader, &hosts[0], &hosts[1], &hosts[2]]).await;
 }
 
 /// Pre-vote must keep an isolated member from raising its term and deposing the leader when it
 /// reconnects.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_was_cut_off_does_not_disturb_the_leader() {
-    let (_world, cut, hosts) = cut_world().await;
+async fn isolated_follower_does_not_depose_the_leader() {
+    let (_world, faults, hosts) = cluster_with_faults().await;
     let term = hosts[0].member.view().term;
-    cut.set(Some(|from, to, _| {
+    faults.set(Some(|from, to, _| {
         if from == 3 || to == 3 {
-            Verdict::Drop
+            FaultAction::Drop
         } else {
-            Verdict::Pass
+            FaultAction::Pass
         }
     }));
     eventually("member 3 sends repeated pre-votes", || {
-        cut.asked(3, Kind::PreVote) > 6
+        faults.sent(3, MessageKind::PreVote) > 6
     })
     .await;
-    assert_eq!(cut.asked(3, Kind::Vote), 0);
+    assert_eq!(faults.sent(3, MessageKind::Vote), 0);
     assert!(
         hosts[2].member.leader_contact_age().unwrap()
             > Duration::from_millis(TIMING.election_max_ms)
     );
-    cut.set(None);
+    faults.set(None);
     put(&hosts[0], "a", "2").await.unwrap();
-    agree(&[&hosts[0], &hosts[2]]).await;
+    assert_converged(&[&hosts[0], &hosts[2]]).await;
     let view = hosts[0].member.view();
     assert_eq!((view.term, view.role), (term, Role::Leader));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_that_is_never_answered_ends_at_its_deadline() {
-    let (_world, cut, hosts) = cut_world().await;
-    cut.set(Some(|_, _, kind| {
-        if kind == Kind::Product {
-            Verdict::Drop
+async fn dropped_request_times_out() {
+    let (_world, faults, hosts) = cluster_with_faults().await;
+    faults.set(Some(|_, _, kind| {
+        if kind == MessageKind::Application {
+            FaultAction::Drop
         } else {
-            Verdict::Pass
+            FaultAction::Pass
         }
     }));
     let asked = tokio::time::Instant::now();
@@ -391,7 +409,7 @@ async fn a_request_that_is_never_answered_ends_at_its_deadline() {
         .request(1, get("/health"), within)
         .await;
     assert!(
-        matches!(late, Err(PeerError::NoAnswer { to: 1, .. })),
+        matches!(late, Err(PeerError::NoResponse { to: 1, .. })),
         "{late:?}"
     );
     assert!(asked.elapsed() < within + Duration::from_millis(300));
@@ -399,28 +417,31 @@ async fn a_request_that_is_never_answered_ends_at_its_deadline() {
 
 /// If such a member became the leader, every request forwarded to it would be lost.
 #[tokio::test(flavor = "multi_thread")]
-async fn new_address_who_cannot_be_called_is_not_elected() {
-    let mut world = World::new();
+async fn member_without_inbound_connectivity_is_not_elected() {
+    let mut world = TestCluster::new();
     let hosts = world.form(3).await;
-    agree(&[&hosts[0], &hosts[1], &hosts[2]]).await;
+    assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     // Give the others an address for member 2 that has no listener, as if member 2 had announced
     // it.
     let nowhere = "127.0.0.1:1";
     for host in [&hosts[0], &hosts[2]] {
-        host.member.peer_client().learn(2, nowhere);
+        host.member.peer_client().set_address(2, nowhere);
     }
     hosts[0].member.shutdown().await;
     let mut view = hosts[1].member.watch();
     let elected = view.wait_for(|now| now.role == Role::Leader);
-    let elected = tokio::time::timeout(SOON, elected).await;
+    let elected = tokio::time::timeout(SHORT_TIMEOUT, elected).await;
     assert!(
         elected.is_err(),
         "member 2 was elected although member 3 cannot connect to it"
     );
-    hosts[2].member.peer_client().learn(2, &hosts[1].address);
+    hosts[2]
+        .member
+        .peer_client()
+        .set_address(2, &hosts[1].address);
     let mut view = hosts[1].member.watch();
     let led = view.wait_for(|now| now.leader.is_some_and(|leader| leader != 1));
-    let led = tokio::time::timeout(LATE, led).await;
+    let led = tokio::time::timeout(LONG_TIMEOUT, led).await;
     assert!(
         led.is_ok(),
         "no leader was elected after member 2 became reachable"
@@ -430,12 +451,14 @@ async fn new_address_who_cannot_be_called_is_not_elected() {
 /// A removed host may still hold the CA key and issue itself a certificate in a member's name.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_members_name_with_another_key_is_refused() {
-    let mut world = World::new();
+    let mut world = TestCluster::new();
     let hosts = world.form(2).await;
     let known = Signing::create().unwrap();
-    let seat = |key| support::node_with(2, &hosts[1].address, key);
-    let key = public_key(&known.csr_pem).unwrap();
-    let set = hosts[0].member.set_node(2, seat(Some(key)), LATE);
+    let node_with_key = |key| support::node_with(2, &hosts[1].address, key);
+    let key = public_key_hash(&known.csr_pem).unwrap();
+    let set = hosts[0]
+        .member
+        .set_node(2, node_with_key(Some(key)), LONG_TIMEOUT);
     set.await.unwrap();
     let credentials = |request: &Signing| {
         let hosts = ["127.0.0.1".to_owned()];
@@ -453,9 +476,9 @@ async fn a_members_name_with_another_key_is_refused() {
         (copied, StatusCode::FORBIDDEN),
         (credentials(&known), StatusCode::OK),
     ] {
-        let caller = stranger(2, CLUSTER, credentials, &hosts[0]).await;
-        let answer = ask(&caller.member.peer_client(), "/health").await;
-        assert_eq!(answer.unwrap().0, status);
+        let caller = outsider(2, CLUSTER, credentials, &hosts[0]).await;
+        let response = get_from_member_1(&caller.member.peer_client(), "/health").await;
+        assert_eq!(response.unwrap().0, status);
         caller.member.shutdown().await;
     }
 }
@@ -463,10 +486,10 @@ async fn a_members_name_with_another_key_is_refused() {
 /// Simulates followers that are distant or have busy disks.
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_that_take_longer_than_a_heartbeat_are_committed() {
-    let (_world, cut, hosts) = cut_world().await;
-    cut.set(Some(|_, _, kind| match kind {
-        Kind::Append => Verdict::Delay(Duration::from_millis(2 * TIMING.heartbeat_ms)),
-        _ => Verdict::Pass,
+    let (_world, faults, hosts) = cluster_with_faults().await;
+    faults.set(Some(|_, _, kind| match kind {
+        MessageKind::Append => FaultAction::Delay(Duration::from_millis(2 * TIMING.heartbeat_ms)),
+        _ => FaultAction::Pass,
     }));
     put(&hosts[0], "slow", "and there").await.unwrap();
 }

@@ -3,18 +3,21 @@
 use std::fs;
 
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::member::ImagePolicy;
+use aegis_updates_raft::member::RaftSnapshotPolicy;
 use aegis_updates_raft::store::{Identity, OpenError, Presence, Store};
 use tempfile::TempDir;
 
-use crate::support::{LATE, World, agree, eventually, files_in, identity, leads, node, put};
+use crate::support::{
+    LONG_TIMEOUT, TestCluster, assert_converged, eventually, files_in, identity, node, put,
+    wait_until_leader,
+};
 
 fn open(dir: &TempDir, identity: Identity, presence: Presence) -> Result<Store, OpenError> {
     Store::open(dir.path(), identity, presence, Fatal::new(|_| {}))
 }
 
 #[test]
-fn a_store_is_made_once_and_opened_by_its_owner_only() {
+fn store_opens_only_for_its_owner() {
     let dir = TempDir::new().unwrap();
     drop(open(&dir, identity(1), Presence::MayBeNew).unwrap());
     drop(open(&dir, identity(1), Presence::MayBeNew).unwrap());
@@ -39,7 +42,7 @@ fn a_store_is_made_once_and_opened_by_its_owner_only() {
 }
 
 #[test]
-fn an_emptied_store_is_refused_under_an_identity_that_had_one() {
+fn must_exist_rejects_an_empty_store() {
     let dir = TempDir::new().unwrap();
     let refused = open(&dir, identity(1), Presence::MustExist).err();
     assert!(matches!(refused, Some(OpenError::Empty { .. })));
@@ -61,7 +64,7 @@ fn an_emptied_store_is_refused_under_an_identity_that_had_one() {
 }
 
 #[test]
-fn a_store_of_a_newer_version_is_refused_by_name() {
+fn newer_store_format_is_rejected() {
     let dir = TempDir::new().unwrap();
     drop(open(&dir, identity(1), Presence::MayBeNew).unwrap());
     fs::write(dir.path().join("format"), "99\n").unwrap();
@@ -82,9 +85,9 @@ fn two_processes_do_not_share_a_store() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_image_is_built_anew_from_the_state() {
-    let mut world = World::new();
-    world.images = ImagePolicy {
+async fn corrupt_snapshot_is_rebuilt_from_the_state() {
+    let mut world = TestCluster::new();
+    world.snapshots = RaftSnapshotPolicy {
         entries: 40,
         log_bytes: u64::MAX,
         keep: 8,
@@ -93,45 +96,45 @@ async fn a_damaged_image_is_built_anew_from_the_state() {
     for value in 0..120 {
         put(&hosts[0], &format!("k{value}"), "x").await.unwrap();
     }
-    let images = world.store_dir(1).join("images");
-    let image = || {
-        files_in(&images)
+    let snapshot_dir = world.store_dir(1).join("images");
+    let snapshot_name = || {
+        files_in(&snapshot_dir)
             .into_iter()
             .find(|name| name.ends_with(".image"))
     };
-    eventually("an image is built", || image().is_some()).await;
+    eventually("an image is built", || snapshot_name().is_some()).await;
     let host = hosts.pop().unwrap();
-    let rows = host.register.rows();
+    let rows = host.app.rows();
     host.member.shutdown().await;
 
-    let path = images.join(image().unwrap());
+    let path = snapshot_dir.join(snapshot_name().unwrap());
     let mut bytes = fs::read(&path).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&path, bytes).unwrap();
 
     let host = world.start(1).await;
-    leads(&host).await;
-    assert_eq!(host.register.rows(), rows);
+    wait_until_leader(&host).await;
+    assert_eq!(host.app.rows(), rows);
     let learner = world.start(2).await;
     host.member
-        .add_learner(2, node(2, &learner.address), LATE)
+        .add_learner(2, node(2, &learner.address), LONG_TIMEOUT)
         .await
         .unwrap();
-    agree(&[&host, &learner]).await;
+    assert_converged(&[&host, &learner]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_fatal_failure_nothing_is_acknowledged() {
+async fn fatal_hook_runs_once_and_blocks_the_store() {
     let dir = TempDir::new().unwrap();
-    let told: std::sync::Arc<std::sync::Mutex<Vec<String>>> = Default::default();
-    let noted = told.clone();
-    let fatal = Fatal::new(move |reason| noted.lock().unwrap().push(reason.to_owned()));
+    let reasons: std::sync::Arc<std::sync::Mutex<Vec<String>>> = Default::default();
+    let recorded = reasons.clone();
+    let fatal = Fatal::new(move |reason| recorded.lock().unwrap().push(reason.to_owned()));
     let store = Store::open(dir.path(), identity(1), Presence::MayBeNew, fatal.clone()).unwrap();
     fatal.trip("the disk is gone");
     fatal.trip("and again");
     drop(store);
-    assert_eq!(*told.lock().unwrap(), ["the disk is gone"]);
+    assert_eq!(*reasons.lock().unwrap(), ["the disk is gone"]);
     let refused = Store::open(dir.path(), identity(1), Presence::MayBeNew, fatal).err();
     assert!(matches!(refused, Some(OpenError::Unreadable { .. })));
 }

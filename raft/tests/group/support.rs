@@ -11,7 +11,9 @@ use aegis_updates_raft::application::{
     StoredRow,
 };
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::member::{ImagePolicy, Member, Peers, Reply, Settings, Timing, WriteError};
+use aegis_updates_raft::member::{
+    Member, PeerSettings, RaftSnapshotPolicy, Reply, Settings, Timing, WriteError,
+};
 use aegis_updates_raft::network::{Body, Faults, Handler, PeerIdentity};
 use aegis_updates_raft::pki::{Authority, Credentials, Request};
 use aegis_updates_raft::store::{Identity, Presence, Store};
@@ -20,8 +22,8 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 pub const CLUSTER: &str = "paper";
-pub const SOON: Duration = Duration::from_secs(5);
-pub const LATE: Duration = Duration::from_secs(30);
+pub const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
+pub const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 /// Slower than production, because the tests may share two cores with other work.
 pub const TIMING: Timing = Timing {
     heartbeat_ms: 100,
@@ -30,14 +32,14 @@ pub const TIMING: Timing = Timing {
 };
 
 /// A reserved key that stores the last applied index, written together with each entry's changes.
-const NEWEST: &[u8] = b"\0newest";
+const LAST_APPLIED_KEY: &[u8] = b"\0newest";
 
 /// The state of the test application: the value of each key, and every entry that it has applied.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Book {
+pub struct KvState {
     /// The last applied index, which survives a restore. It detects an entry that is skipped or
     /// applied twice.
-    pub newest: Option<u64>,
+    pub last_applied: Option<u64>,
     pub rows: BTreeMap<Vec<u8>, Vec<u8>>,
     pub seen: Vec<EntryContext>,
     pub restores: usize,
@@ -45,30 +47,30 @@ pub struct Book {
 
 /// The test application. A payload `key=value` sets a key, and the key `panic` makes it panic.
 #[derive(Clone, Default)]
-pub struct Register(pub Arc<Mutex<Book>>);
+pub struct KvApplication(pub Arc<Mutex<KvState>>);
 
-impl Register {
+impl KvApplication {
     pub fn rows(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         self.0.lock().unwrap().rows.clone()
     }
 }
 
-impl Application for Register {
+impl Application for KvApplication {
     fn apply(&mut self, entry: &EntryContext, payload: &[u8]) -> Applied {
         assert!(
             !payload.starts_with(b"panic="),
             "the test requested a panic"
         );
-        let mut book = self.0.lock().unwrap();
-        if let Some(newest) = book.newest.replace(entry.index) {
+        let mut kv = self.0.lock().unwrap();
+        if let Some(newest) = kv.last_applied.replace(entry.index) {
             assert_eq!(entry.index, newest + 1, "applied twice, or with a gap");
         }
         let newest = Row {
             column: Column::Application,
-            key: NEWEST.to_vec(),
+            key: LAST_APPLIED_KEY.to_vec(),
             value: Some(entry.index.to_be_bytes().to_vec()),
         };
-        book.seen.push(entry.clone());
+        kv.seen.push(entry.clone());
         let EntryKind::Normal { .. } = entry.kind else {
             return Applied {
                 reply: Vec::new(),
@@ -77,7 +79,7 @@ impl Application for Register {
             };
         };
         let (key, value) = payload.split_at(payload.iter().position(|byte| *byte == b'=').unwrap());
-        let before = book
+        let before = kv
             .rows
             .insert(key.to_vec(), value.to_vec())
             .unwrap_or_default();
@@ -100,11 +102,11 @@ impl Application for Register {
     }
 
     fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {
-        let mut book = self.0.lock().unwrap();
-        book.rows = rows.collect::<Result<_, _>>()?;
-        let newest = book.rows.remove(NEWEST);
-        book.newest = newest.map(|index| u64::from_be_bytes(index.try_into().unwrap()));
-        book.restores += 1;
+        let mut kv = self.0.lock().unwrap();
+        kv.rows = rows.collect::<Result<_, _>>()?;
+        let newest = kv.rows.remove(LAST_APPLIED_KEY);
+        kv.last_applied = newest.map(|index| u64::from_be_bytes(index.try_into().unwrap()));
+        kv.restores += 1;
         Ok(())
     }
 }
@@ -112,16 +114,16 @@ impl Application for Register {
 /// A running member with its application and the fatal errors that it has reported.
 pub struct Host {
     pub member: Member,
-    pub register: Register,
+    pub app: KvApplication,
     pub address: String,
     pub failures: Arc<Mutex<Vec<String>>>,
 }
 
 /// The CA, directories and settings from which a test starts its members.
-pub struct World {
+pub struct TestCluster {
     pub dir: TempDir,
     pub authority: Authority,
-    pub images: ImagePolicy,
+    pub snapshots: RaftSnapshotPolicy,
     pub timing: Timing,
     pub faults: Option<Arc<dyn Faults>>,
     /// A test increments this after recovering the cluster from one member.
@@ -129,12 +131,12 @@ pub struct World {
     addresses: BTreeMap<u64, String>,
 }
 
-impl World {
+impl TestCluster {
     pub fn new() -> Self {
         Self {
             dir: TempDir::new().unwrap(),
             authority: Authority::create(CLUSTER, now()).unwrap(),
-            images: ImagePolicy::default(),
+            snapshots: RaftSnapshotPolicy::default(),
             timing: TIMING,
             faults: None,
             incarnation: 1,
@@ -161,16 +163,16 @@ impl World {
         let address = listener.local_addr().unwrap().to_string();
         self.addresses.insert(id, address.clone());
         let failures: Arc<Mutex<Vec<String>>> = Arc::default();
-        let noted = failures.clone();
-        let fatal = Fatal::new(move |reason| noted.lock().unwrap().push(reason.to_owned()));
+        let recorded = failures.clone();
+        let fatal = Fatal::new(move |reason| recorded.lock().unwrap().push(reason.to_owned()));
         let owner = Identity {
             incarnation: self.incarnation,
             ..identity(id)
         };
-        let group = owner.group();
+        let group = owner.certificate_cluster_name();
         let store = Store::open(&self.store_dir(id), owner, Presence::MayBeNew, fatal).unwrap();
-        let register = Register::default();
-        let peers = Peers {
+        let app = KvApplication::default();
+        let peers = PeerSettings {
             listener,
             credentials: self.credentials(&group, id),
             handler: echo(id),
@@ -182,14 +184,14 @@ impl World {
         };
         let settings = Settings {
             timing: self.timing,
-            images: self.images,
+            snapshots: self.snapshots,
         };
-        let member = Member::start(settings, store, register.clone(), peers)
+        let member = Member::start(settings, store, app.clone(), peers)
             .await
             .unwrap();
         Host {
             member,
-            register,
+            app,
             address,
             failures,
         }
@@ -204,16 +206,16 @@ impl World {
 
     /// Adds voters 2 to `count` to the single-member cluster of `first`.
     pub async fn grow(&mut self, first: Host, count: u64) -> Vec<Host> {
-        leads(&first).await;
+        wait_until_leader(&first).await;
         let mut hosts = vec![first];
         for id in 2..=count {
             let host = self.start(id).await;
             hosts[0]
                 .member
-                .add_learner(id, node(id, &host.address), LATE)
+                .add_learner(id, node(id, &host.address), LONG_TIMEOUT)
                 .await
                 .unwrap();
-            hosts[0].member.promote(id, LATE).await.unwrap();
+            hosts[0].member.promote(id, LONG_TIMEOUT).await.unwrap();
             hosts.push(host);
         }
         hosts
@@ -267,10 +269,12 @@ pub fn payload(key: &str, value: &str) -> Payload {
 }
 
 pub async fn put(host: &Host, key: &str, value: &str) -> Result<Reply, WriteError> {
-    host.member.propose(payload(key, value), SOON).await
+    host.member
+        .propose(payload(key, value), SHORT_TIMEOUT)
+        .await
 }
 
-pub async fn leads(host: &Host) {
+pub async fn wait_until_leader(host: &Host) {
     let id = host.member.id();
     eventually("the member is the leader and has a quorum", || {
         let view = host.member.view();
@@ -280,13 +284,16 @@ pub async fn leads(host: &Host) {
 }
 
 /// Waits until all hosts have caught up with the first, and asserts that they have the same rows.
-pub async fn agree(hosts: &[&Host]) {
-    let index = hosts[0].member.read_index(LATE).await.unwrap();
+pub async fn assert_converged(hosts: &[&Host]) {
+    let index = hosts[0].member.read_index(LONG_TIMEOUT).await.unwrap();
     for host in hosts {
-        host.member.applied(index, LATE).await.unwrap();
+        host.member
+            .wait_until_applied(index, LONG_TIMEOUT)
+            .await
+            .unwrap();
         assert_eq!(
-            host.register.rows(),
-            hosts[0].register.rows(),
+            host.app.rows(),
+            hosts[0].app.rows(),
             "member {}",
             host.member.id()
         );
@@ -295,11 +302,11 @@ pub async fn agree(hosts: &[&Host]) {
 
 /// Polls `check` until it is true, for conditions that have no notification. Panics on timeout.
 pub async fn eventually(what: &str, mut check: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + LATE;
+    let deadline = tokio::time::Instant::now() + LONG_TIMEOUT;
     while !check() {
         assert!(
             tokio::time::Instant::now() < deadline,
-            "not within {LATE:?}: {what}"
+            "not within {LONG_TIMEOUT:?}: {what}"
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -314,7 +321,7 @@ pub fn files_in(dir: &Path) -> Vec<String> {
 
 /// Binds `address` with retries, because the previous listener may still be closing.
 async fn bind(address: &str) -> TcpListener {
-    let deadline = tokio::time::Instant::now() + LATE;
+    let deadline = tokio::time::Instant::now() + LONG_TIMEOUT;
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,

@@ -24,7 +24,7 @@ use aegis_updates_server::config::check::check;
 use aegis_updates_server::config::database::Manager;
 use aegis_updates_server::config::load::load;
 use aegis_updates_server::config::{Config, DEFAULT_PATH, LogFormat};
-use aegis_updates_server::daemon::adopt::Wanted;
+use aegis_updates_server::daemon::adopt::AdoptOptions;
 use aegis_updates_server::daemon::recover::Survivor;
 use aegis_updates_server::daemon::{Error, Options, adopt, form, host, serve as daemon};
 pub use compat::{init, run_database};
@@ -50,17 +50,17 @@ pub async fn run(cli: Cli) -> Exit {
             isolated,
         } => match aegis_updates_server::daemon::data_helper::run(&config, &job, isolated).await {
             Ok(()) => Exit::Reached,
-            Err(why) => failed(Exit::Internal, why),
+            Err(why) => fail(Exit::Internal, why),
         },
-        Verb::Adopt { config, port, name } => adopt(Wanted { port, name, config }),
+        Verb::Adopt { config, port, name } => adopt(AdoptOptions { port, name, config }),
         Verb::Doctor { config } => doctor(&config).await,
         Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Init {
             config,
             ca_certificate,
             ca_key,
-        })) => match ca_certificate.zip(ca_key).map(own_authority).transpose() {
+        })) => match ca_certificate.zip(ca_key).map(load_authority).transpose() {
             Ok(given) => init_with_ca(&config, given, &globals),
-            Err(why) => failed(Exit::Configuration, why),
+            Err(why) => fail(Exit::Configuration, why),
         },
         Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Recover { config })) => {
             recover(&config, &globals)
@@ -75,49 +75,49 @@ pub async fn run(cli: Cli) -> Exit {
 }
 
 /// Runs `adopt`, which writes a configuration for the database that is running on this host.
-fn adopt(wanted: Wanted) -> Exit {
-    let path = wanted.config.clone();
-    let adopted = match adopt::adopt(&wanted) {
+fn adopt(options: AdoptOptions) -> Exit {
+    let path = options.config.clone();
+    let adopted = match adopt::adopt(&options) {
         Ok(adopted) => adopted,
-        Err(why) => return failed(Exit::Refused, why),
+        Err(why) => return fail(Exit::Refused, why),
     };
-    adopted.found.iter().for_each(|line| note!("{line}"));
+    adopted.summary.iter().for_each(|line| note!("{line}"));
     if path.exists() {
         term::data(adopted.config.trim_end());
         let why = format!(
             "{} already exists and was not overwritten; the generated configuration is printed above",
             path.display()
         );
-        return failed(Exit::Refused, why);
+        return fail(Exit::Refused, why);
     }
     if let Err(error) = adopted.write(&path) {
-        return failed(Exit::Storage, format!("{error}: {}", error.source));
+        return fail(Exit::Storage, format!("{error}: {}", error.source));
     }
     let shown = path.display();
     note!("Wrote {shown}. The database was not changed and is still running.");
-    let flag = flag(&path);
+    let config_flag = config_flag(&path);
     note!(
-        "Next, run `aegis-updates doctor{flag}`. Then run `aegis-updates cluster init{flag}` on the \
-         first host, or `aegis-updates cluster join{flag} --join-token-file FILE` on the others."
+        "Next, run `aegis-updates doctor{config_flag}`. Then run `aegis-updates cluster init{config_flag}` on the \
+         first host, or `aegis-updates cluster join{config_flag} --join-token-file FILE` on the others."
     );
     Exit::Reached
 }
 
 /// Returns the command to suggest for starting the daemon: `systemctl` for a packaged installation,
 /// and otherwise `serve`.
-fn starts(config: &Path, systemctl_verb: &str) -> String {
+fn start_command(config: &Path, systemctl_verb: &str) -> String {
     let is_unit = Path::new("/run/systemd/system").is_dir()
         && Path::new("/usr/lib/systemd/system/aegis-updates.service").exists();
     if is_unit && config == Path::new(DEFAULT_PATH) {
         format!("systemctl {systemctl_verb} aegis-updates")
     } else {
-        format!("aegis-updates serve{}", flag(config))
+        format!("aegis-updates serve{}", config_flag(config))
     }
 }
 
 /// Returns the `--config` argument for a suggested command, or an empty string for the default
 /// path.
-fn flag(config: &Path) -> String {
+fn config_flag(config: &Path) -> String {
     if config == Path::new(DEFAULT_PATH) {
         String::new()
     } else {
@@ -152,7 +152,7 @@ async fn leave(path: &Path, globals: &Globals) -> Exit {
             }
             Exit::Reached
         }
-        Err(why) => failed(Exit::Refused, why),
+        Err(why) => fail(Exit::Refused, why),
     }
 }
 
@@ -160,14 +160,14 @@ async fn doctor(path: &Path) -> Exit {
     let Ok(config) = read(path) else {
         return Exit::Configuration;
     };
-    let findings = aegis_updates_server::daemon::doctor::examine(&config, path).await;
+    let findings = aegis_updates_server::daemon::doctor::run_checks(&config, path).await;
     let mut exit = Exit::Reached;
     for finding in findings {
-        match finding.wrong {
-            None => term::data(&format!("ok   {}", finding.about)),
-            Some(wrong) => {
+        match finding.problem {
+            None => term::data(&format!("ok   {}", finding.name)),
+            Some(problem) => {
                 exit = Exit::Configuration;
-                term::data(&format!("FAIL {}: {wrong}", finding.about));
+                term::data(&format!("FAIL {}: {problem}", finding.name));
             }
         }
     }
@@ -194,18 +194,18 @@ pub async fn serve(args: ServeArgs) -> Exit {
         config.listen.api = listen;
     }
     config.listen.insecure_plaintext |= insecure_plaintext;
-    if !sound(&config) {
+    if !validate_config(&config) {
         return Exit::Configuration;
     }
-    if dev && let Err(exit) = form_alone(&config) {
+    if dev && let Err(exit) = init_dev_cluster(&config) {
         return exit;
     }
     let join = match join.as_deref().map(ticket).transpose() {
         Ok(join) => join,
         Err(exit) => return exit,
     };
-    if let Err(error) = log(&config) {
-        return failed(Exit::Configuration, error);
+    if let Err(error) = init_logging(&config) {
+        return fail(Exit::Configuration, error);
     }
     let options = Options {
         config_path: path,
@@ -213,7 +213,7 @@ pub async fn serve(args: ServeArgs) -> Exit {
     };
     match daemon::serve(config, options).await {
         Ok(()) => Exit::Reached,
-        Err(error) => failed(exit_of(&error), error),
+        Err(error) => fail(exit_of(&error), error),
     }
 }
 
@@ -221,11 +221,11 @@ pub async fn serve(args: ServeArgs) -> Exit {
 ///
 /// The member address must be a loopback address. Otherwise, running `--dev` on three hosts would
 /// create three clusters, each of which restarts its database without regard for the others.
-fn form_alone(config: &Config) -> Result<(), Exit> {
+fn init_dev_cluster(config: &Config) -> Result<(), Exit> {
     if !config.listen.members.ip().is_loopback() {
         let why = "--dev runs a single-host cluster, so listen.members must be a loopback address; to \
                    create a multi-host cluster, run `aegis-updates cluster init`";
-        return Err(failed(Exit::Configuration, why));
+        return Err(fail(Exit::Configuration, why));
     }
     match form::init(config, None) {
         Ok(formed) => {
@@ -238,7 +238,7 @@ fn form_alone(config: &Config) -> Result<(), Exit> {
             note!("Using existing cluster {cluster}. Its tokens are unchanged.");
             Ok(())
         }
-        Err(error) => Err(failed_to_form(error)),
+        Err(error) => Err(report_bootstrap_error(error)),
     }
 }
 
@@ -247,17 +247,17 @@ fn form_alone(config: &Config) -> Result<(), Exit> {
 async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
     if detach {
         let program = std::env::current_exe().map(std::process::Command::new);
-        let again = program.and_then(|mut program| {
+        let spawned = program.and_then(|mut program| {
             let command = program.args(["run-database", "--config"]).arg(path);
             command.spawn()
         });
-        return match again {
+        return match spawned {
             Ok(_) => Exit::Reached,
-            Err(error) => failed(Exit::Internal, error),
+            Err(error) => fail(Exit::Internal, error),
         };
     }
     let own = path.to_owned();
-    let read: supervisor::Read = Arc::new(move || {
+    let read: supervisor::SettingsLoader = Arc::new(move || {
         // The lines after the first quote the file, which can contain secrets.
         let first = |error: String| error.lines().next().unwrap_or_default().to_owned();
         let config = load(&own, std::env::vars()).map_err(|error| first(error.to_string()))?;
@@ -270,33 +270,33 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
     });
     let settings = match read() {
         Ok(settings) => settings,
-        Err(error) => return failed(Exit::Configuration, error),
+        Err(error) => return fail(Exit::Configuration, error),
     };
     match supervisor::run(settings, read).await {
         Ok(()) => Exit::Reached,
-        Err(error) => failed(Exit::Internal, error),
+        Err(error) => fail(Exit::Internal, error),
     }
 }
 
-fn own_authority((certificate, key): (PathBuf, PathBuf)) -> Result<Authority, String> {
+fn load_authority((certificate, key): (PathBuf, PathBuf)) -> Result<Authority, String> {
     let read = |path: &Path| {
         let text = std::fs::read_to_string(path);
         text.map_err(|error| format!("failed to read {}: {error}", path.display()))
     };
-    let given = Authority::given(&read(&certificate)?, &read(&key)?, form::wall_now());
+    let given = Authority::import(&read(&certificate)?, &read(&key)?, form::wall_now());
     given.map_err(|error| error.to_string())
 }
 
 /// Runs `cluster recover`, which makes this host the cluster's only voter.
 fn recover(path: &Path, globals: &Globals) -> Exit {
-    let Some(config) = read_sound(path) else {
+    let Some(config) = read_valid_config(path) else {
         return Exit::Configuration;
     };
     let survivor = match Survivor::find(&config) {
         Ok(survivor) => survivor,
-        Err(why) => return failed(Exit::Refused, why),
+        Err(why) => return fail(Exit::Refused, why),
     };
-    let others = survivor.others();
+    let others = survivor.reachable_majority();
     if !others.is_empty() {
         let others = others.join(" and ");
         let why = format!(
@@ -305,9 +305,9 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
              this host was removed or its clock is wrong. To recover from this host anyway, stop \
              the other daemons first"
         );
-        return failed(Exit::Refused, why);
+        return fail(Exit::Refused, why);
     }
-    let newest = survivor.newest().map_or_else(
+    let newest = survivor.last_entry().map_or_else(
         || "An earlier recovery was interrupted. This run completes it.".to_owned(),
         |(term, index)| format!("This host's last log entry is {index}, in term {term}."),
     );
@@ -319,15 +319,15 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
          then the highest entry."
     );
     if let Err(failure) = cli::typed(globals.yes, &what, survivor.cluster()) {
-        return failed(Exit::Refused, failure);
+        return fail(Exit::Refused, failure);
     }
-    if let Err(why) = survivor.go_on() {
-        return failed(
+    if let Err(why) = survivor.recover() {
+        return fail(
             Exit::Storage,
             format!("recovery did not finish: {why}; it is safe to run this command again"),
         );
     }
-    let start = starts(path, "start");
+    let start = start_command(path, "start");
     note!(
         "Recovered the cluster with this host as its only voter. Next steps:\n  \
          1. Start the daemon: `{start}`\n  \
@@ -343,7 +343,7 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
 /// Runs `cluster init`, which writes a new cluster's identity to disk. The daemon creates the
 /// cluster when it starts.
 fn init_with_ca(path: &Path, given: Option<Authority>, globals: &Globals) -> Exit {
-    let Some(config) = read_sound(path) else {
+    let Some(config) = read_valid_config(path) else {
         return Exit::Configuration;
     };
     match form::init(&config, given) {
@@ -361,7 +361,7 @@ fn init_with_ca(path: &Path, given: Option<Authority>, globals: &Globals) -> Exi
                     note_loopback(&config);
                     note!(
                         "Created cluster {cluster}. Start the daemon on this host: `{}`",
-                        starts(path, "enable --now")
+                        start_command(path, "enable --now")
                     );
                     note!(
                         "The admin token is written to standard output. It cannot be shown again."
@@ -371,13 +371,13 @@ fn init_with_ca(path: &Path, given: Option<Authority>, globals: &Globals) -> Exi
             }
             Exit::Reached
         }
-        Err(error) => failed_to_form(error),
+        Err(error) => report_bootstrap_error(error),
     }
 }
 
 /// Runs `cluster join`. The host starts to take part in Raft when its daemon starts.
 pub async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
-    let Some(config) = read_sound(path) else {
+    let Some(config) = read_valid_config(path) else {
         return Exit::Configuration;
     };
     let ticket = match ticket(token_file) {
@@ -397,7 +397,7 @@ pub async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
                     identity.node,
                     identity.member,
                     identity.cluster,
-                    starts(path, "enable --now")
+                    start_command(path, "enable --now")
                 ),
             }
             if config.node.joins_watched {
@@ -406,11 +406,11 @@ pub async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
             }
             Exit::Reached
         }
-        Err(error) => failed_to_form(error),
+        Err(error) => report_bootstrap_error(error),
     }
 }
 
-fn failed_to_form(error: form::Error) -> Exit {
+fn report_bootstrap_error(error: form::Error) -> Exit {
     let exit = match &error {
         form::Error::Refused(_) | form::Error::Member { .. } | form::Error::Owned { .. } => {
             Exit::Refused
@@ -422,7 +422,7 @@ fn failed_to_form(error: form::Error) -> Exit {
         | form::Error::Directories(_)
         | form::Error::Former(_) => Exit::Storage,
     };
-    failed(exit, error)
+    fail(exit, error)
 }
 
 fn exit_of(error: &Error) -> Exit {
@@ -437,11 +437,11 @@ fn read(path: &Path) -> Result<Config, ()> {
     load(path, std::env::vars()).map_err(|error| note!("error: {error}"))
 }
 
-fn read_sound(path: &Path) -> Option<Config> {
-    read(path).ok().filter(sound)
+fn read_valid_config(path: &Path) -> Option<Config> {
+    read(path).ok().filter(validate_config)
 }
 
-fn sound(config: &Config) -> bool {
+fn validate_config(config: &Config) -> bool {
     let problems = check(config);
     for problem in &problems {
         note!("error: {problem}");
@@ -452,7 +452,7 @@ fn sound(config: &Config) -> bool {
 fn ticket(path: &Path) -> Result<JoinTicket, Exit> {
     let text = std::fs::read_to_string(path).map_err(|error| {
         let why = format!("failed to read {}: {error}", path.display());
-        failed(Exit::Usage, why)
+        fail(Exit::Usage, why)
     })?;
     text.parse().map_err(|_| {
         let why = format!(
@@ -460,36 +460,39 @@ fn ticket(path: &Path) -> Result<JoinTicket, Exit> {
              `aegis-updates cluster join-token`",
             path.display()
         );
-        failed(Exit::Usage, why)
+        fail(Exit::Usage, why)
     })
 }
 
 /// Suppresses openraft's warnings. It logs one for every failed request, twenty per second while a
 /// member is down, and the network module already reports that once. Its errors are still logged,
 /// and `log.filter` can override this.
-const QUIET: &str = "openraft=error";
+const OPENRAFT_FILTER: &str = "openraft=error";
 
-fn log(config: &Config) -> Result<(), String> {
-    let filter = format!("{QUIET},{}", compat::log_filter(&config.log.filter));
+fn init_logging(config: &Config) -> Result<(), String> {
+    let filter = format!(
+        "{OPENRAFT_FILTER},{}",
+        compat::log_filter(&config.log.filter)
+    );
     let filter =
         EnvFilter::try_new(filter).map_err(|error| format!("invalid log.filter: {error}"))?;
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
     let terminal = std::io::stderr().is_terminal();
-    let begun = match config.log.format {
+    let initialized = match config.log.format {
         LogFormat::Auto if terminal => lines.try_init(),
         LogFormat::Text => lines.with_ansi(terminal).try_init(),
         LogFormat::Auto | LogFormat::Json => lines.json().try_init(),
     };
-    begun.map_err(|error| format!("failed to initialize logging: {error}"))
+    initialized.map_err(|error| format!("failed to initialize logging: {error}"))
 }
 
 fn print_json(value: &serde_json::Value) {
     term::data(&value.to_string());
 }
 
-fn failed(exit: Exit, why: impl Display) -> Exit {
+fn fail(exit: Exit, why: impl Display) -> Exit {
     note!("error: {why}");
     exit
 }

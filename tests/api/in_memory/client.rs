@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aegis_updates_api::client::{Client, Endpoint, Error, Settings};
 use aegis_updates_api::problem::Problem;
-use aegis_updates_api::{Done, Nothing};
+use aegis_updates_api::{EmptyBody, WriteOutcome};
 use aegis_updates_server::http::transport::listen::serve_tcp;
 use axum::http::StatusCode;
 use axum::{Json, Router};
@@ -18,30 +18,32 @@ use tokio_util::sync::CancellationToken;
 
 /// The stub's response delay. A real member also waits for a leader before it reports that there is
 /// none.
-const TAKES: Duration = Duration::from_millis(400);
+const RESPONSE_DELAY: Duration = Duration::from_millis(400);
 
 /// Posts to a stub that responds with these error codes in order, repeating the last, and returns
 /// the client's error.
-async fn told(codes: &'static [&'static str], timeout: Duration) -> Error {
-    let asked = Arc::new(AtomicUsize::new(0));
-    let answer = move || {
-        let number = asked.fetch_add(1, Ordering::Relaxed).min(codes.len() - 1);
+async fn response(codes: &'static [&'static str], timeout: Duration) -> Error {
+    let attempts = Arc::new(AtomicUsize::new(0));
+    let handler = move || {
+        let number = attempts
+            .fetch_add(1, Ordering::Relaxed)
+            .min(codes.len() - 1);
         async move {
-            sleep(TAKES).await;
-            let told = Problem {
+            sleep(RESPONSE_DELAY).await;
+            let response = Problem {
                 success: false,
                 error: "the member's own word".to_owned(),
                 code: codes[number].to_owned(),
                 details: json!({}),
                 remedy: String::new(),
             };
-            (StatusCode::SERVICE_UNAVAILABLE, Json(told))
+            (StatusCode::SERVICE_UNAVAILABLE, Json(response))
         }
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let stop = CancellationToken::new();
-    let member = Router::new().fallback(answer);
+    let member = Router::new().fallback(handler);
     let serving = tokio::spawn(serve_tcp(listener, None, member, stop.clone()));
     let client = Client::new(Settings {
         endpoints: vec![Endpoint::Url(format!("http://{address}"))],
@@ -49,7 +51,9 @@ async fn told(codes: &'static [&'static str], timeout: Duration) -> Error {
         ..Settings::default()
     });
     let client = client.expect("a client");
-    let outcome = client.post::<Done>("/plans/p-1/pause", &Nothing {}).await;
+    let outcome = client
+        .post::<WriteOutcome>("/plans/p-1/pause", &EmptyBody {})
+        .await;
     stop.cancel();
     serving.await.expect("the server task stops");
     outcome.expect_err("the stub only returns errors")
@@ -65,9 +69,9 @@ fn code(error: &Error) -> &str {
 /// The write had no effect, so the client must report the server's error instead of an unknown
 /// outcome.
 #[tokio::test]
-async fn lost_or_refused_the_server_s_own_word_is_repeated() {
+async fn timeout_during_retry_reports_server_error() {
     // The timeout expires while a retry is in flight.
-    let error = told(&["no_leader"], TAKES * 9 / 4).await;
+    let error = response(&["no_leader"], RESPONSE_DELAY * 9 / 4).await;
     assert_eq!(code(&error), "no_leader", "{error}");
     assert!(error.to_string().contains("the member's own word"));
 }
@@ -75,19 +79,19 @@ async fn lost_or_refused_the_server_s_own_word_is_repeated() {
 /// The first attempt may have been applied. A later attempt that had no effect does not rule that
 /// out.
 #[tokio::test]
-async fn a_doubt_is_not_covered_by_a_later_refusal() {
+async fn unknown_outcome_survives_later_errors() {
     for later in [
         &["outcome_unknown", "no_leader"],
         &["outcome_unknown", "quorum_lost"],
     ] {
-        let error = told(later, TAKES * 5).await;
+        let error = response(later, RESPONSE_DELAY * 5).await;
         assert_eq!(code(&error), "outcome_unknown", "{error}");
     }
 }
 
 /// The first endpoint accepts connections but never responds, like a stopped process.
 #[tokio::test]
-async fn frozen_endpoint_a_frozen_member_leaves_the_others_their_share_of_the_time() {
+async fn frozen_endpoint_leaves_time_for_the_others() {
     let frozen = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let endpoint = |listener: &TcpListener| {
@@ -102,12 +106,12 @@ async fn frozen_endpoint_a_frozen_member_leaves_the_others_their_share_of_the_ti
     let stop = CancellationToken::new();
     let member = Router::new().fallback(async || Json(json!({ "changed": true })));
     let serving = tokio::spawn(serve_tcp(listener, None, member, stop.clone()));
-    let told: Done = client
+    let response: WriteOutcome = client
         .expect("a client")
-        .ask("/whoami")
+        .get_plain("/whoami")
         .await
         .expect("the second endpoint responds");
-    assert!(told.changed);
+    assert!(response.changed);
     stop.cancel();
     serving.await.expect("it ends");
 }

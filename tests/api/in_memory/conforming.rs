@@ -8,10 +8,10 @@ use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::plans::progress::{Status, Step};
 use serde_json::{Value, json};
 
-use super::{Face, PREFIX, plan_body};
+use super::{PREFIX, TestServer, plan_body};
 
 /// The requests to check: method, path pattern in the document, actual path and body.
-const ASKED: &[(&str, &str, &str, &str)] = &[
+const REQUESTS: &[(&str, &str, &str, &str)] = &[
     ("POST", "/tokens", "/tokens", r#"{"role":"viewer"}"#),
     ("POST", "/tokens", "/tokens", r#"{"role":"nobody"}"#),
     ("POST", "/cluster/join-tokens", "/cluster/join-tokens", ""),
@@ -42,53 +42,54 @@ const ASKED: &[(&str, &str, &str, &str)] = &[
 ];
 
 #[tokio::test]
-async fn answers_are_as_described() {
-    let face = Face::new();
-    let document = face.get_document().await;
+async fn responses_match_their_schemas() {
+    let server = TestServer::new();
+    let document = server.get_document().await;
     let plan = plan_body().to_string();
     let first = [
         ("POST", "/plans/preview", "/plans/preview", plan.as_str()),
         ("POST", "/plan", "/plan", plan.as_str()),
     ];
-    for (method, path, asked, body) in first.iter().chain(ASKED) {
-        let told = face.ask(Some(Role::Admin), method, asked, body).await;
+    for (method, path, uri, body) in first.iter().chain(REQUESTS) {
+        let response = server.send(Some(Role::Admin), method, uri, body).await;
         let operation = &document["paths"][format!("{PREFIX}{path}")][method.to_lowercase()];
-        let answer = &operation["responses"][told.status.as_str()];
-        let schema = &answer["content"]["application/json"]["schema"];
-        let at = format!("{method} {asked}: {}", told.status);
+        let response_spec = &operation["responses"][response.status.as_str()];
+        let schema = &response_spec["content"]["application/json"]["schema"];
+        let at = format!("{method} {uri}: {}", response.status);
         assert!(schema.is_object(), "{at} is not described");
-        let described = Described {
+        let validator = SchemaValidator {
             document: &document,
         };
-        if let Err(why) = described.holds(schema, &told.body, &at) {
-            panic!("{why}\n{}", told.body);
+        if let Err(why) = validator.validate(schema, &response.body, &at) {
+            panic!("{why}\n{}", response.body);
         }
     }
 }
 
 /// The response matches its schema for every node status, and the schema lists no other status.
 #[tokio::test]
-async fn a_plan_is_as_described_in_every_state_of_its_nodes() {
-    let face = Face::new();
-    let document = face.get_document().await;
-    face.admin("POST", "/plan", &plan_body()).await;
+async fn plan_matches_schema_for_every_node_status() {
+    let server = TestServer::new();
+    let document = server.get_document().await;
+    server.send_as_admin("POST", "/plan", &plan_body()).await;
     let execute = json!({ "plan_id": "p-1" });
-    let executed = face.admin("POST", "/execute", &execute).await;
+    let executed = server.send_as_admin("POST", "/execute", &execute).await;
     assert_eq!(executed.status, 202, "{}", executed.body);
-    let answer = &document["paths"][format!("{PREFIX}/plans/{{id}}")]["get"]["responses"]["200"];
-    let schema = &answer["content"]["application/json"]["schema"];
-    let described = Described {
+    let response_spec =
+        &document["paths"][format!("{PREFIX}/plans/{{id}}")]["get"]["responses"]["200"];
+    let schema = &response_spec["content"]["application/json"]["schema"];
+    let validator = SchemaValidator {
         document: &document,
     };
     let mut seen = BTreeSet::new();
     for status in states() {
-        face.core.put_nodes_into(&status);
-        let told = face.admin("GET", "/plans/p-1", &json!({})).await;
-        if let Err(why) = described.holds(schema, &told.body, "p-1") {
+        server.service.set_node_statuses(&status);
+        let response = server.send_as_admin("GET", "/plans/p-1", &json!({})).await;
+        if let Err(why) = validator.validate(schema, &response.body, "p-1") {
             panic!("{status:?}: {why}");
         }
-        let shown = &told.body["plan"]["nodes"][0]["status"];
-        assert_eq!(&told.body["plan"]["node_statuses"]["node-1"], shown);
+        let shown = &response.body["plan"]["nodes"][0]["status"];
+        assert_eq!(&response.body["plan"]["node_statuses"]["node-1"], shown);
         seen.insert(shown.as_str().expect("a string").to_owned());
     }
     let listed = &document["components"]["schemas"]["NodeStatus"]["enum"];
@@ -114,7 +115,7 @@ fn states() -> Vec<Status> {
         Status::Skipped { reason },
         Status::NeedsOperator { class, detail },
     ];
-    let steps = Step::TAKEN.into_iter().chain([Step::Drained]);
+    let steps = Step::GRANTED_STEPS.into_iter().chain([Step::Drained]);
     for step in steps.map(Some) {
         states.extend([Status::Updating { step }, Status::RollingBack { step }]);
     }
@@ -122,26 +123,26 @@ fn states() -> Vec<Status> {
 }
 
 /// A minimal JSON Schema validator for the keywords that the OpenAPI document uses.
-struct Described<'a> {
+struct SchemaValidator<'a> {
     document: &'a Value,
 }
 
-impl Described<'_> {
-    fn holds(&self, schema: &Value, value: &Value, at: &str) -> Result<(), String> {
+impl SchemaValidator<'_> {
+    fn validate(&self, schema: &Value, value: &Value, at: &str) -> Result<(), String> {
         if let Some(reference) = schema["$ref"].as_str() {
-            let place = reference.trim_start_matches('#');
-            let schema = self.document.pointer(place);
-            return self.holds(schema.ok_or(reference)?, value, at);
+            let pointer = reference.trim_start_matches('#');
+            let schema = self.document.pointer(pointer);
+            return self.validate(schema.ok_or(reference)?, value, at);
         }
-        if let Some(ways) = schema["oneOf"].as_array() {
-            let wrong: Vec<_> = ways
+        if let Some(alternatives) = schema["oneOf"].as_array() {
+            let errors: Vec<_> = alternatives
                 .iter()
-                .filter_map(|way| self.holds(way, value, at).err())
+                .filter_map(|alternative| self.validate(alternative, value, at).err())
                 .collect();
-            return if wrong.len() < ways.len() {
+            return if errors.len() < alternatives.len() {
                 Ok(())
             } else {
-                Err(wrong.join(", or "))
+                Err(errors.join(", or "))
             };
         }
         let kinds = match &schema["type"] {
@@ -158,17 +159,17 @@ impl Described<'_> {
             return Err(format!("{at}: {value} is none of {choices:?}"));
         }
         match value {
-            Value::Object(fields) => self.fields(schema, fields, at),
+            Value::Object(fields) => self.validate_fields(schema, fields, at),
             Value::Array(elements) => elements
                 .iter()
-                .try_for_each(|element| self.holds(&schema["items"], element, at)),
+                .try_for_each(|element| self.validate(&schema["items"], element, at)),
             _ => Ok(()),
         }
     }
 
     /// Checks that an object has exactly the documented properties. If the schema is a map, checks
     /// only the values.
-    fn fields(
+    fn validate_fields(
         &self,
         schema: &Value,
         fields: &serde_json::Map<String, Value>,
@@ -177,7 +178,7 @@ impl Described<'_> {
         let Some(properties) = schema["properties"].as_object() else {
             let each = &schema["additionalProperties"];
             let mut fields = fields.iter();
-            return fields.try_for_each(|(_, field)| self.holds(each, field, at));
+            return fields.try_for_each(|(_, field)| self.validate(each, field, at));
         };
         if let Some(missing) = properties.keys().find(|name| !fields.contains_key(*name)) {
             return Err(format!("{at}: {missing} is missing"));
@@ -185,7 +186,7 @@ impl Described<'_> {
         fields.iter().try_for_each(|(name, field)| {
             let schema = properties.get(name);
             let schema = schema.ok_or_else(|| format!("{at}: {name} is not described"))?;
-            self.holds(schema, field, &format!("{at} {name}"))
+            self.validate(schema, field, &format!("{at} {name}"))
         })
     }
 }

@@ -7,29 +7,29 @@ use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::plans::progress::Step;
 use serde_json::Value;
 
-use super::{Face, PREFIX, ROUTES};
+use super::{PREFIX, ROUTES, TestServer};
 
 async fn document() -> Value {
-    let told = Face::new().get_document().await;
-    assert_eq!(told["openapi"], "3.1.0");
-    told
+    let body = TestServer::new().get_document().await;
+    assert_eq!(body["openapi"], "3.1.0");
+    body
 }
 
 #[tokio::test]
-async fn the_document_has_every_route_and_no_other() {
+async fn document_lists_exactly_the_routes() {
     let document = document().await;
     let mut described = BTreeSet::new();
     let paths = document["paths"].as_object().expect("paths");
     for (path, item) in paths {
         for (method, operation) in item.as_object().expect("methods") {
             described.insert((method.to_ascii_uppercase(), path.clone()));
-            let answers = operation["responses"].as_object().expect("answers");
-            assert!(answers.keys().any(|status| status.starts_with('2')));
+            let responses = operation["responses"].as_object().expect("answers");
+            assert!(responses.keys().any(|status| status.starts_with('2')));
             for status in ["400", "401", "403", "429", "503"] {
-                assert!(answers.contains_key(status), "{method} {path} {status}");
+                assert!(responses.contains_key(status), "{method} {path} {status}");
             }
-            for (status, answer) in answers {
-                assert!(answer["content"].is_object(), "{method} {path} {status}");
+            for (status, response) in responses {
+                assert!(response["content"].is_object(), "{method} {path} {status}");
             }
             assert!(operation["security"].is_array(), "{method} {path}");
             let named = operation["parameters"].as_array().expect("parameters");
@@ -45,39 +45,41 @@ async fn the_document_has_every_route_and_no_other() {
 }
 
 #[tokio::test]
-async fn whatever_the_document_refers_to_is_there() {
+async fn all_references_resolve() {
     let document = document().await;
     let mut references = Vec::new();
-    collect(&document, &mut references);
+    collect_references(&document, &mut references);
     assert!(references.len() > 100);
     for reference in references {
-        let place = reference.strip_prefix('#').expect("in the document itself");
-        assert!(document.pointer(place).is_some(), "{reference}");
+        let pointer = reference.strip_prefix('#').expect("in the document itself");
+        assert!(document.pointer(pointer).is_some(), "{reference}");
     }
 }
 
-fn collect(value: &Value, references: &mut Vec<String>) {
+fn collect_references(value: &Value, references: &mut Vec<String>) {
     match value {
         Value::Object(fields) => {
             let reference = fields.get("$ref").and_then(Value::as_str);
             references.extend(reference.map(str::to_owned));
-            fields.values().for_each(|field| collect(field, references));
+            fields
+                .values()
+                .for_each(|field| collect_references(field, references));
         }
         Value::Array(elements) => elements
             .iter()
-            .for_each(|element| collect(element, references)),
+            .for_each(|element| collect_references(element, references)),
         _ => {}
     }
 }
 
 #[tokio::test]
-async fn the_document_names_no_version_of_the_product() {
+async fn document_omits_product_version() {
     let text = document().await.to_string();
     assert!(!text.contains(env!("CARGO_PKG_VERSION")));
 }
 
 #[tokio::test]
-async fn closed_lists_are_described_as_they_are() {
+async fn schema_enums_match_rust_types() {
     let document = document().await;
     let listed = |name: &str| -> BTreeSet<String> {
         let choices = &document["components"]["schemas"][name]["enum"];
@@ -85,7 +87,7 @@ async fn closed_lists_are_described_as_they_are() {
     };
     let classes = Class::ALL.map(|class| class.code().to_owned());
     assert_eq!(listed("FailureClass"), classes.into());
-    let steps = Step::OF_ROLL.into_iter().chain([Step::Drained]);
+    let steps = Step::UPDATE_STEPS.into_iter().chain([Step::Drained]);
     let steps: BTreeSet<String> = steps.map(|step| step.name().to_owned()).collect();
     assert_eq!(listed("Step"), steps);
     let edges = aegis_updates_core::plans::plan::EDGES.iter();
@@ -96,7 +98,7 @@ async fn closed_lists_are_described_as_they_are() {
 /// Only two files may register routes: `router.rs` (the route table, the OpenAPI document and the
 /// web page's static files, which reveal nothing about the cluster) and `probes.rs`.
 #[test]
-fn no_route_is_added_beside_the_table() {
+fn no_route_bypasses_the_route_table() {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/http");
     let mut added = Vec::new();
     for file in std::fs::read_dir(source).expect("the source is there") {
@@ -106,8 +108,11 @@ fn no_route_is_added_beside_the_table() {
             "this test does not scan the subdirectory {path:?}"
         );
         let text = std::fs::read_to_string(&path).expect("a source file");
-        let ways = [".route(", ".route_service(", ".nest", ".merge("];
-        let count: usize = ways.iter().map(|way| text.matches(way).count()).sum();
+        let patterns = [".route(", ".route_service(", ".nest", ".merge("];
+        let count: usize = patterns
+            .iter()
+            .map(|pattern| text.matches(pattern).count())
+            .sum();
         if count > 0 {
             let name = path.file_name().expect("a name").to_string_lossy();
             added.push((name.into_owned(), count));

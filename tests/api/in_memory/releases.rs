@@ -7,14 +7,14 @@ use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::base::digest::Digest;
 use serde_json::{Value, json};
 
-use super::Face;
+use super::TestServer;
 
 const URL: &str = "https://ok.example/server-1.2.0";
 
-async fn created(face: &Face, mut body: Value) -> (u16, Value) {
+async fn create_plan(server: &TestServer, mut body: Value) -> (u16, Value) {
     body["strategy"] = json!({ "allow_downtime": true });
-    let told = face.admin("POST", "/plan", &body).await;
-    (told.status.as_u16(), told.body)
+    let response = server.send_as_admin("POST", "/plan", &body).await;
+    (response.status.as_u16(), response.body)
 }
 
 fn digest(url: &str) -> Value {
@@ -22,17 +22,19 @@ fn digest(url: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_url_alone_takes_the_published_digest() {
-    let face = Face::new();
-    let (status, body) = created(&face, json!({ "version": "1.2.0", "binary_url": URL })).await;
+async fn url_without_digest_uses_published_digest() {
+    let server = TestServer::new();
+    let (status, body) =
+        create_plan(&server, json!({ "version": "1.2.0", "binary_url": URL })).await;
     assert_eq!(
         (status, &body["plan"]["sha256"]),
         (201, &digest(URL)),
         "{body}"
     );
 
-    let nameless = json!({ "version": "1.2.0", "binary_url": "https://ok.example/unsigned" });
-    let (status, body) = created(&face, nameless).await;
+    let without_checksum =
+        json!({ "version": "1.2.0", "binary_url": "https://ok.example/unsigned" });
+    let (status, body) = create_plan(&server, without_checksum).await;
     assert_eq!(
         (status, &body["code"]),
         (422, &json!("no_digest")),
@@ -45,9 +47,9 @@ async fn a_url_alone_takes_the_published_digest() {
 }
 
 #[tokio::test]
-async fn a_version_alone_comes_from_the_release_source() {
-    let face = Face::new();
-    let (status, body) = created(&face, json!({ "version": "1.2.0" })).await;
+async fn version_without_url_uses_release_source() {
+    let server = TestServer::new();
+    let (status, body) = create_plan(&server, json!({ "version": "1.2.0" })).await;
     assert_eq!((status, &body["code"]), (422, &json!("unknown_release")));
 
     let sources = [
@@ -57,10 +59,12 @@ async fn a_version_alone_comes_from_the_release_source() {
     ];
     for (source, status) in sources {
         let body = json!({ "release_source": source });
-        let told = face.admin("POST", "/cluster/settings", &body).await;
-        assert_eq!(told.status, status, "{source}: {}", told.body);
+        let response = server
+            .send_as_admin("POST", "/cluster/settings", &body)
+            .await;
+        assert_eq!(response.status, status, "{source}: {}", response.body);
     }
-    let (status, body) = created(&face, json!({ "version": "v1.2.0" })).await;
+    let (status, body) = create_plan(&server, json!({ "version": "v1.2.0" })).await;
     assert_eq!(
         (status, &body["plan"]["binary_url"]),
         (201, &json!(URL)),
@@ -71,7 +75,7 @@ async fn a_version_alone_comes_from_the_release_source() {
     // An earlier plan's release takes precedence over the release source, unless the request gives
     // another digest.
     let other = json!({ "version": "1.2.0", "sha256": "0".repeat(64) });
-    let (status, body) = created(&face, other).await;
+    let (status, body) = create_plan(&server, other).await;
     assert_eq!(
         (status, &body["plan"]["sha256"]),
         (201, &json!("0".repeat(64)))
@@ -79,12 +83,12 @@ async fn a_version_alone_comes_from_the_release_source() {
 }
 
 #[tokio::test]
-async fn with_a_trusted_repository_only_what_it_signed_is_rolled() {
-    let face = Face::new();
-    let read = async |path| face.ask(Some(Role::Viewer), "GET", path, "").await;
-    let told = read("/releases").await;
+async fn trusted_repository_requires_signed_releases() {
+    let server = TestServer::new();
+    let read = async |path| server.send(Some(Role::Viewer), "GET", path, "").await;
+    let response = read("/releases").await;
     assert_eq!(
-        (told.status.as_u16(), &told.body["url"]),
+        (response.status.as_u16(), &response.body["url"]),
         (200, &json!(null))
     );
     for (url, lax) in [
@@ -92,9 +96,12 @@ async fn with_a_trusted_repository_only_what_it_signed_is_rolled() {
         ("https://ok.example/lax", true),
     ] {
         let trust = json!({ "url": url, "root": "{}" });
-        assert_eq!(face.admin("POST", "/roots", &trust).await.status, 200);
+        assert_eq!(
+            server.send_as_admin("POST", "/roots", &trust).await.status,
+            200
+        );
 
-        let (status, body) = created(&face, json!({ "version": "1.2.0" })).await;
+        let (status, body) = create_plan(&server, json!({ "version": "1.2.0" })).await;
         let from = json!(format!("{url}/targets/1.2.0"));
         assert_eq!(
             (status, &body["plan"]["binary_url"]),
@@ -103,19 +110,19 @@ async fn with_a_trusted_repository_only_what_it_signed_is_rolled() {
         );
         assert_eq!(body["plan"]["sha256"], digest("1.2.0"));
 
-        let revoked = created(&face, json!({ "version": "1.3.0" })).await.1;
+        let revoked = create_plan(&server, json!({ "version": "1.3.0" })).await.1;
         assert!(
             revoked["error"].as_str().unwrap().contains("loses writes"),
             "{revoked}"
         );
-        let absent = created(&face, json!({ "version": "1.4.0" })).await;
+        let absent = create_plan(&server, json!({ "version": "1.4.0" })).await;
         assert_eq!(
             (absent.0, &absent.1["code"]),
             (422, &json!("release_refused"))
         );
         // An unsigned release is accepted only if the host's own configuration allows it.
         let unsigned = json!({ "version": "1.4.0", "binary_url": URL });
-        let (status, _) = created(&face, unsigned).await;
+        let (status, _) = create_plan(&server, unsigned).await;
         assert_eq!(status, if lax { 201 } else { 422 });
     }
     let listed = read("/releases").await.body;
@@ -123,45 +130,47 @@ async fn with_a_trusted_repository_only_what_it_signed_is_rolled() {
 }
 
 #[tokio::test]
-async fn a_release_is_named_by_version_or_digest_when_it_goes_into_quarantine() {
-    let face = Face::new();
-    let (_, body) = created(&face, json!({ "version": "1.2.0", "binary_url": URL })).await;
+async fn quarantine_accepts_version_or_digest() {
+    let server = TestServer::new();
+    let (_, body) = create_plan(&server, json!({ "version": "1.2.0", "binary_url": URL })).await;
     let sha256 = body["plan"]["sha256"].as_str().unwrap().to_owned();
-    let said = async |method: &str, path: &str| {
+    let send_with_reason = async |method: &str, path: &str| {
         let why = Some(("x-reason", "it smells"));
         let role = Some(Role::Operator);
-        face.with(role, method, path, "", why).await
+        server.send_with_header(role, method, path, "", why).await
     };
-    let asked = face.admin("POST", "/quarantine/v1.2.0", &json!({})).await;
-    assert_eq!(asked.body["code"], "reason_required");
-    let put = said("POST", "/quarantine/v1.2.0").await;
+    let without_reason = server
+        .send_as_admin("POST", "/quarantine/v1.2.0", &json!({}))
+        .await;
+    assert_eq!(without_reason.body["code"], "reason_required");
+    let put = send_with_reason("POST", "/quarantine/v1.2.0").await;
     assert_eq!(put.status, 200, "{}", put.body);
-    let listed = face
-        .ask(Some(Role::Viewer), "GET", "/quarantine", "")
+    let listed = server
+        .send(Some(Role::Viewer), "GET", "/quarantine", "")
         .await
         .body;
     assert_eq!(listed["releases"][0]["sha256"], json!(sha256));
-    let told = listed["releases"][0]["why"].as_str().unwrap();
-    assert!(told.ends_with("it smells"), "{told}");
+    let response = listed["releases"][0]["why"].as_str().unwrap();
+    assert!(response.ends_with("it smells"), "{response}");
     let path = format!("/quarantine/{sha256}");
-    let lifted = said("DELETE", &path).await;
+    let lifted = send_with_reason("DELETE", &path).await;
     assert_eq!(lifted.status, 200, "{}", lifted.body);
-    let unknown = said("POST", "/quarantine/9.9.9").await;
+    let unknown = send_with_reason("POST", "/quarantine/9.9.9").await;
     assert_eq!(unknown.body["code"], "unknown_release");
 }
 
 #[tokio::test]
-async fn a_program_is_taken_as_it_arrives_if_it_is_what_it_is_said_to_be() {
-    let face = Face::new();
+async fn upload_checks_digest_and_role() {
+    let server = TestServer::new();
     let program = "a program".repeat(100_000);
     let put = async |role, digest: Digest| {
         let path = format!("/artifacts/{digest}");
-        face.ask(Some(role), "PUT", &path, &program).await
+        server.send(Some(role), "PUT", &path, &program).await
     };
     let digest = Digest::of(program.as_bytes());
-    let taken = put(Role::Operator, digest).await;
+    let uploaded = put(Role::Operator, digest).await;
     assert_eq!(
-        (taken.status.as_u16(), &taken.body["binary_url"]),
+        (uploaded.status.as_u16(), &uploaded.body["binary_url"]),
         (200, &json!("upload://node-1"))
     );
     let other = put(Role::Operator, Digest::of(b"other")).await;
@@ -173,25 +182,29 @@ async fn a_program_is_taken_as_it_arrives_if_it_is_what_it_is_said_to_be() {
 }
 
 #[tokio::test]
-async fn a_version_means_what_was_uploaded_or_rolled_last() {
-    let face = Face::new();
+async fn version_resolves_to_latest_upload_or_plan() {
+    let server = TestServer::new();
     let upload = async |program: &str| {
         let digest = Digest::of(program.as_bytes());
         let path = format!("/artifacts/{digest}?version=v1.1.0");
-        let taken = face.ask(Some(Role::Operator), "PUT", &path, program).await;
-        assert_eq!(taken.status, 200, "{}", taken.body);
+        let uploaded = server
+            .send(Some(Role::Operator), "PUT", &path, program)
+            .await;
+        assert_eq!(uploaded.status, 200, "{}", uploaded.body);
         json!(digest)
     };
-    let meant = async || {
+    let resolved_digest = async || {
         let body = json!({ "version": "1.1.0", "strategy": { "allow_downtime": true } });
-        let made = face.admin("POST", "/plan", &body).await;
-        assert_eq!(made.status, 201, "{}", made.body);
-        made.body["plan"]["sha256"].clone()
+        let created_plan = server.send_as_admin("POST", "/plan", &body).await;
+        assert_eq!(created_plan.status, 201, "{}", created_plan.body);
+        created_plan.body["plan"]["sha256"].clone()
     };
     let first = upload("a program").await;
-    assert_eq!(meant().await, first);
-    face.admin("POST", "/plan", &super::plan_body()).await;
-    assert_eq!(meant().await, super::plan_body()["sha256"]);
+    assert_eq!(resolved_digest().await, first);
+    server
+        .send_as_admin("POST", "/plan", &super::plan_body())
+        .await;
+    assert_eq!(resolved_digest().await, super::plan_body()["sha256"]);
     let second = upload("the program, mended").await;
-    assert_eq!(meant().await, second);
+    assert_eq!(resolved_digest().await, second);
 }

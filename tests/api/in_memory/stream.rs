@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use aegis_updates_api::{Done, Nothing};
+use aegis_updates_api::{EmptyBody, WriteOutcome};
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_server::http::call::{Call, Query};
 use aegis_updates_server::http::error::Problem;
-use aegis_updates_server::http::route::{Named, RequestBody, Route};
+use aegis_updates_server::http::route::{RequestBody, Route, SchemaRef};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, Method, Uri};
 use futures_util::stream::{self, StreamExt as _};
 use tokio::time::{Instant, timeout};
 
-use super::Face;
+use super::TestServer;
 
 /// A request body that is passed to the handler unbuffered.
-struct Parts(Body);
+struct StreamingBody(Body);
 
-impl RequestBody for Parts {
-    fn described() -> Named {
-        Named::of::<Nothing>()
+impl RequestBody for StreamingBody {
+    fn body_schema() -> SchemaRef {
+        SchemaRef::of::<EmptyBody>()
     }
 
     async fn read(_: &mut Call, body: Body) -> Result<Self, Problem> {
@@ -30,24 +30,24 @@ impl RequestBody for Parts {
     }
 }
 
-async fn look_at_the_first(_: Call, parts: Parts) -> Result<Done, Problem> {
+async fn read_first_chunk(_: Call, parts: StreamingBody) -> Result<WriteOutcome, Problem> {
     let first = parts.0.into_data_stream().next().await;
     let changed = first.is_some_and(|first| first.is_ok());
-    Ok(Done { changed })
+    Ok(WriteOutcome { changed })
 }
 
 #[tokio::test]
-async fn a_route_can_answer_before_its_body_has_ended() {
+async fn route_can_respond_before_body_ends() {
     let summary = "Look at the first part";
     let route = Route::new(
         Method::POST,
         "/parts",
         Role::Operator,
         summary,
-        look_at_the_first,
+        read_first_chunk,
     );
     let call = Call {
-        api: Face::new().api,
+        api: TestServer::new().api,
         arrived: Instant::now(),
         principal: Principal::Host {
             member: MemberId(1),
@@ -63,8 +63,8 @@ async fn a_route_can_answer_before_its_body_has_ended() {
     };
     let first = Ok::<_, Infallible>(Bytes::from_static(b"first"));
     let endless = stream::iter([first]).chain(stream::pending());
-    let answer = (route.handle)(call, Body::from_stream(endless));
-    let answer = timeout(Duration::from_secs(10), answer).await;
-    let answer = answer.expect("the handler does not wait for the rest of the body");
-    assert_eq!(answer.expect("a success").status(), 200);
+    let response = (route.handle)(call, Body::from_stream(endless));
+    let response = timeout(Duration::from_secs(10), response).await;
+    let response = response.expect("the handler does not wait for the rest of the body");
+    assert_eq!(response.expect("a success").status(), 200);
 }

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use super::platform::{self, Copied};
-use crate::support::LATE;
+use crate::support::WAIT_TIMEOUT;
 
 pub struct Backup {
     files: TempDir,
@@ -16,14 +16,14 @@ pub struct Backup {
 }
 
 impl Backup {
-    pub fn of(dir: &Path) -> Self {
+    pub fn create(dir: &Path) -> Self {
         let files = platform::empty_dir();
         copy(dir, files.path());
         let store = platform::copy(dir);
         Self { files, store }
     }
 
-    pub fn put_back(self, dir: &Path) {
+    pub fn restore(self, dir: &Path) {
         for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
@@ -39,8 +39,8 @@ impl Backup {
 
 /// Waits until RocksDB has released its lock file. A kill stops the member's tasks but not the
 /// store's threads, which may still write and delete files.
-pub async fn until_closed(dir: &Path) {
-    let (lock, end) = (dir.join("raft/db/LOCK"), Instant::now() + LATE);
+pub async fn wait_until_store_closed(dir: &Path) {
+    let (lock, end) = (dir.join("raft/db/LOCK"), Instant::now() + WAIT_TIMEOUT);
     let is_lock = |open: fs::DirEntry| fs::read_link(open.path()).is_ok_and(|file| file == lock);
     while fs::read_dir("/proc/self/fd")
         .unwrap()
@@ -60,7 +60,7 @@ fn copy(from: &Path, to: &Path) {
         if entry.file_type().unwrap().is_dir() {
             copy(&entry.path(), &to)
         } else {
-            drop(fs::copy(entry.path(), to).unwrap())
+            fs::copy(entry.path(), to).unwrap();
         }
     }
 }

@@ -18,9 +18,9 @@ use aegis_updates_testbed::simulation::random::Random;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::checks::registers::Did;
-use super::setting::shelve;
-use super::world::World;
+use super::checks::registers::OpKind;
+use super::setting::add_release;
+use super::world::ChaosCluster;
 
 /// The maximum number of plans that clients create in a round. Rollbacks of finished plans can
 /// exceed it.
@@ -28,14 +28,14 @@ const PLANS_MAX: usize = 6;
 
 /// One simulated operator.
 pub struct Client {
-    pub world: Arc<World>,
+    pub cluster: Arc<ChaosCluster>,
     pub random: Random,
     /// The percentage of requests that create or control a plan.
-    pub steers: u64,
+    pub plan_command_percent: u64,
     /// The minimum and maximum delay between two requests, in milliseconds.
     pub pause: (u64, u64),
     /// The number of tokens written so far, which makes their names unique.
-    pub traces: u64,
+    pub tokens_written: u64,
     pub number: u64,
 }
 
@@ -48,38 +48,42 @@ impl Client {
             sleep(Duration::from_millis(pause)).await;
             let drawn = self.random.between(0, 99);
             match &known {
-                Some(state) if drawn < self.steers => self.steer(&Arc::clone(state)).await,
-                _ if drawn < self.steers + 15 => self.leave_trace().await,
+                Some(state) if drawn < self.plan_command_percent => {
+                    self.send_plan_command(&Arc::clone(state)).await
+                }
+                _ if drawn < self.plan_command_percent + 15 => self.write_token().await,
                 _ => known = self.read().await.or(known),
             }
         }
     }
 
     async fn read(&self) -> Option<Arc<State>> {
-        let began_ns = self.world.history.now_ns();
-        let asked = self.world.any();
-        let read = self.world.on(&asked, async move |member_service| {
+        let began_ns = self.cluster.history.now_ns();
+        let asked = self.cluster.pick_member();
+        let read = self.cluster.call(&asked, async move |member_service| {
             member_service.read(Consistency::Linearizable).await
         });
         let state = read.await?.ok()?.state;
-        self.world.history.read(began_ns, &state);
+        self.cluster.history.record_read(began_ns, &state);
         if state.head.applied.is_multiple_of(4) {
-            self.world.watch.compare(MemberId(0), &state);
+            self.cluster.checker.compare(MemberId(0), &state);
         }
         // Return a deep copy, so that the client does not hold on to the member's own state.
         Some(Arc::new(State::clone(&state)))
     }
 
     /// Sends a random plan command that suits `state`.
-    async fn steer(&mut self, state: &State) {
+    async fn send_plan_command(&mut self, state: &State) {
         let drawn = self.random.between(0, 99);
         if let Some(plan) = state.live_plan() {
             let steered = match plan.status {
-                Status::Paused { of, quorum_lost } => self.of_paused(plan, of, quorum_lost, drawn),
-                _ => self.of_moving(plan, drawn),
+                Status::Paused { of, quorum_lost } => {
+                    self.command_for_paused(plan, of, quorum_lost, drawn)
+                }
+                _ => self.command_for_running(plan, drawn),
             };
             if let Some((event, command)) = steered {
-                self.say(plan.id, event, command).await;
+                self.submit_plan_command(plan.id, event, command).await;
             }
             return;
         }
@@ -97,7 +101,7 @@ impl Client {
                     }),
                 ),
             };
-            return self.say(id, event, command).await;
+            return self.submit_plan_command(id, event, command).await;
         }
         let last = state.plans.values().next_back();
         match last {
@@ -108,7 +112,7 @@ impl Client {
                     nodes,
                     data: Default::default(),
                 });
-                self.say(plan, "rollback", command).await;
+                self.submit_plan_command(plan, "rollback", command).await;
             }
             _ if state.plans.len() < PLANS_MAX => self.create().await,
             _ => {}
@@ -116,25 +120,25 @@ impl Client {
     }
 
     async fn create(&mut self) {
-        let (number, bad) = (self.world.number(), self.random.percent(40));
-        let bad = bad && !self.world.setting.calm;
+        let (number, bad) = (self.cluster.next_number(), self.random.percent(40));
+        let bad = bad && !self.cluster.config.calm;
         let random = &mut self.random;
         let release = self
-            .world
+            .cluster
             .fleet
-            .with(|hosts| shelve(hosts, random, number, bad));
+            .with(|hosts| add_release(hosts, random, number, bad));
         let spec = Spec {
             release: Some(release),
             drain_ms: None,
             nodes: None,
-            strategy: self.world.setting.strategy.clone(),
+            strategy: self.cluster.config.strategy.clone(),
             data: Default::default(),
         };
-        self.say(PlanId(0), "create", Command::CreatePlan(spec))
+        self.submit_plan_command(PlanId(0), "create", Command::CreatePlan(spec))
             .await;
     }
 
-    fn of_paused(
+    fn command_for_paused(
         &mut self,
         plan: &Plan,
         of: Direction,
@@ -163,10 +167,10 @@ impl Client {
         }
     }
 
-    fn of_moving(&mut self, plan: &Plan, drawn: u64) -> Option<(&'static str, Command)> {
+    fn command_for_running(&mut self, plan: &Plan, drawn: u64) -> Option<(&'static str, Command)> {
         let id = plan.id;
         match drawn {
-            _ if self.world.setting.calm => None,
+            _ if self.cluster.config.calm => None,
             0..=9 => Some(("pause", Command::PausePlan(PausePlan { plan: id }))),
             10 => Some(("cancel", Command::CancelPlan(CancelPlan { plan: id }))),
             11..=13 => {
@@ -203,52 +207,52 @@ impl Client {
     }
 
     /// Submits a plan command and records its outcome in the history.
-    pub async fn say(&self, plan: PlanId, event: &'static str, command: Command) {
-        let history = &self.world.history;
+    pub async fn submit_plan_command(&self, plan: PlanId, event: &'static str, command: Command) {
+        let history = &self.cluster.history;
         let began_ns = history.now_ns();
-        let answer = match self.write(None, command).await {
-            Ok(answer) => answer,
+        let response = match self.write(None, command).await {
+            Ok(response) => response,
             Err(WriteError::OutcomeUnknown) => {
-                if let Some(did) = unknown(event) {
-                    history.wrote(plan, began_ns, false, did);
+                if let Some(kind) = unknown_outcome(event) {
+                    history.record_write(plan, began_ns, false, kind);
                 }
                 return;
             }
             Err(_) => return,
         };
-        history.placed(event, began_ns, answer.index);
+        history.record_index(event, began_ns, response.index);
         // Any other reply changed nothing, and the reads already sample the state often enough.
-        let Reply::Plan { id, revision } = answer.reply else {
+        let Reply::Plan { id, revision } = response.reply else {
             return;
         };
-        self.world.met.count(event);
-        let did = match event {
-            "create" => Did::Created("Pending"),
-            "rollback" if id != plan => Did::Created("InProgress"),
-            "execute" => Did::Executed { known: true },
-            _ => Did::Steered {
-                event: of_node(event),
+        self.cluster.coverage.count(event);
+        let kind = match event {
+            "create" => OpKind::Created("Pending"),
+            "rollback" if id != plan => OpKind::Created("InProgress"),
+            "execute" => OpKind::Executed { known: true },
+            _ => OpKind::Controlled {
+                event: history_event(event),
                 revision: Some(revision),
             },
         };
-        history.wrote(id, began_ns, true, did);
+        history.record_write(id, began_ns, true, kind);
     }
 }
 
 /// Returns the history entry for a command whose outcome is unknown.
-fn unknown(event: &'static str) -> Option<Did> {
+fn unknown_outcome(event: &'static str) -> Option<OpKind> {
     match event {
         // If the plan was created, it appears in a later read.
         "create" => None,
-        "execute" => Some(Did::Executed { known: false }),
-        _ => Some(Did::Steered {
-            event: of_node(event),
+        "execute" => Some(OpKind::Executed { known: false }),
+        _ => Some(OpKind::Controlled {
+            event: history_event(event),
             revision: None,
         }),
     }
 }
 
-fn of_node(event: &'static str) -> &'static str {
+fn history_event(event: &'static str) -> &'static str {
     match event {
         "retry" | "skip" => "node",
         _ => event,

@@ -11,19 +11,19 @@ use aegis_updates_api::member::Identity;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::host_machine::Host;
-use aegis_updates_host::boot::Boot;
+use aegis_updates_host::boot::BootClock;
 use aegis_updates_host::driver::Driver;
 use aegis_updates_host::ledger_file::LedgerFile;
-use aegis_updates_host::readiness::{State, Switch};
+use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::member::{self, ImagePolicy, Member, Peers};
+use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy};
 use aegis_updates_raft::pki::{Authority, Credentials};
 use aegis_updates_raft::store::{self, Presence, Store};
-use aegis_updates_server::control::evidence::Evidence;
-use aegis_updates_server::control::machine::{Machine, Published};
+use aegis_updates_server::control::evidence::SampleStore;
+use aegis_updates_server::control::machine::{PublishedState, StateMachine};
 use aegis_updates_server::control::member_service::{Keys, MemberService};
-use aegis_updates_server::control::own_host::OwnHost;
-use aegis_updates_server::control::peers::server::{Slot, handler};
+use aegis_updates_server::control::own_host::AgentLink;
+use aegis_updates_server::control::peers::server::{ServiceCell, handler};
 use aegis_updates_server::control::replica::{Replica, Timeouts};
 use aegis_updates_server::control::{member_service, reconciler, term};
 use tempfile::TempDir;
@@ -32,13 +32,13 @@ use tokio::time::{Instant, sleep};
 
 use super::acts::ModelEffects;
 use super::platform;
-use super::watched::Watched;
-use super::world::World;
-use crate::support::{CLUSTER, LATE, NoHost, TIMING};
+use super::watched::CheckedMachine;
+use super::world::ChaosCluster;
+use crate::support::{CLUSTER, StubHost, TIMING, WAIT_TIMEOUT};
 
 /// The part of a member that survives while its daemon is dead: its identity, address, directory
 /// and keys.
-pub struct Place {
+pub struct MemberHost {
     pub name: NodeName,
     pub id: MemberId,
     pub address: SocketAddr,
@@ -49,7 +49,7 @@ pub struct Place {
 
 /// Builds Raft snapshots often and keeps little log, so that a member needs a snapshot after a
 /// short absence.
-const IMAGES: ImagePolicy = ImagePolicy {
+const SNAPSHOT_POLICY: RaftSnapshotPolicy = RaftSnapshotPolicy {
     entries: 40,
     log_bytes: u64::MAX,
     keep: 16,
@@ -57,31 +57,33 @@ const IMAGES: ImagePolicy = ImagePolicy {
 
 /// The start of the fatal error for a stalled disk. A busy test machine can cause it, so it is not
 /// a violation.
-const STOOD_STILL: &str = "a Raft store operation has been blocked";
-const FREE_AGAIN: Duration = Duration::from_millis(20);
+const DISK_STALL_ERROR: &str = "a Raft store operation has been blocked";
+const REOPEN_DELAY: Duration = Duration::from_millis(20);
 
 /// Starts the daemon's consensus and agent tasks on the current runtime. The database is a model.
 /// Fatal errors are ignored once `dying` is set.
 pub async fn open(
-    place: Arc<Place>,
-    world: Arc<World>,
+    member_host: Arc<MemberHost>,
+    world: Arc<ChaosCluster>,
     dying: Arc<AtomicBool>,
-) -> (Arc<MemberService>, Arc<Published>) {
-    let (around, here) = (world.clone(), place.clone());
+) -> (Arc<MemberService>, Arc<PublishedState>) {
+    let (around, here) = (world.clone(), member_host.clone());
     let fatal = Fatal::new(move |reason| {
         if dying.load(Ordering::SeqCst) {
-        } else if reason.starts_with(STOOD_STILL) {
-            around.met.count("disk_stood_still");
-            around.fallen.lock().unwrap().push(here.name.clone());
+        } else if reason.starts_with(DISK_STALL_ERROR) {
+            around.coverage.count("disk_stood_still");
+            around.stalled.lock().unwrap().push(here.name.clone());
         } else {
-            let who = here.id;
-            around.watch.wrong(format!("member {who} failed: {reason}"));
+            let member_id = here.id;
+            around
+                .checker
+                .report_violation(format!("member {member_id} failed: {reason}"));
         }
     });
-    let slot: Slot = Arc::new(OnceLock::new());
-    let (member, published) = start_member(&place, &world, fatal, &slot).await;
-    let evidence = Arc::new(Evidence::default());
-    let clock = Arc::new(platform::clock(place.id));
+    let slot: ServiceCell = Arc::new(OnceLock::new());
+    let (member, published) = start_member(&member_host, &world, fatal, &slot).await;
+    let evidence = Arc::new(SampleStore::default());
+    let clock = Arc::new(platform::clock(member_host.id));
     let replica = Replica::new(
         member,
         published.clone(),
@@ -91,17 +93,17 @@ pub async fn open(
     );
     let identity = Identity {
         cluster: CLUSTER.to_owned(),
-        node: place.name.clone(),
-        member: place.id,
+        node: member_host.name.clone(),
+        member: member_host.id,
         ca_fingerprint: Digest::of(b"fingerprint"),
-        peer: place.address.to_string(),
+        peer: member_host.address.to_string(),
         insecure_plaintext: false,
     };
     let keys = Keys {
-        credentials: place.credentials.clone(),
-        authorities: place.authority.clone().into_iter().collect(),
+        credentials: member_host.credentials.clone(),
+        authorities: member_host.authority.clone().into_iter().collect(),
     };
-    let member_service = MemberService::new(replica.clone(), identity, keys, Arc::new(NoHost));
+    let member_service = MemberService::new(replica.clone(), identity, keys, Arc::new(StubHost));
     let member_service = Arc::new(member_service);
     assert!(slot.set(member_service.clone()).is_ok());
     // These tasks run until the runtime shuts down.
@@ -111,18 +113,18 @@ pub async fn open(
         evidence.clone(),
         stopped.clone(),
     ));
-    tokio::spawn(reconciler::probe_silent(
+    tokio::spawn(reconciler::probe_unreachable(
         replica.clone(),
         evidence,
         world.probe(),
         stopped.clone(),
     ));
-    tokio::spawn(term::tick(replica, stopped.clone()));
-    tokio::spawn(member_service::keep(
+    tokio::spawn(term::run_ticks(replica, stopped.clone()));
+    tokio::spawn(member_service::maintain_membership(
         member_service.clone(),
         stopped.clone(),
     ));
-    let driver = driver(&place, &world, member_service.clone());
+    let driver = driver(&member_host, &world, member_service.clone());
     tokio::spawn(async move {
         let ended = driver.run(stopped).await;
         drop(stop);
@@ -132,39 +134,39 @@ pub async fn open(
 }
 
 async fn start_member(
-    place: &Place,
-    world: &World,
+    member_host: &MemberHost,
+    world: &ChaosCluster,
     fatal: Fatal,
-    slot: &Slot,
-) -> (Member, Arc<Published>) {
+    slot: &ServiceCell,
+) -> (Member, Arc<PublishedState>) {
     let owner = store::Identity {
         cluster: CLUSTER.to_owned(),
-        member: place.id.0,
+        member: member_host.id.0,
         incarnation: 1,
     };
-    let store = open_store(place, owner, &fatal).await;
-    let listener = platform::listen(place.address).await;
-    let (machine, published) = Machine::new(fatal);
-    let watched = Watched {
+    let store = open_store(member_host, owner, &fatal).await;
+    let listener = platform::listen(member_host.address).await;
+    let (machine, published) = StateMachine::new(fatal);
+    let watched = CheckedMachine {
         inner: machine,
         published: published.clone(),
-        me: place.id,
-        watch: world.watch.clone(),
+        me: member_host.id,
+        checker: world.checker.clone(),
         restored: false,
     };
-    let peers = Peers {
+    let peers = PeerSettings {
         listener,
-        credentials: place.credentials.clone(),
+        credentials: member_host.credentials.clone(),
         handler: handler(slot.clone()),
         joining: Arc::new(|_| true),
         anonymous_join: true,
         advertised: None,
         addresses: BTreeMap::new(),
-        faults: Some(world.weather.clone()),
+        faults: Some(world.network.clone()),
     };
     let settings = member::Settings {
         timing: TIMING,
-        images: IMAGES,
+        snapshots: SNAPSHOT_POLICY,
     };
     let member = Member::start(settings, store, watched, peers)
         .await
@@ -172,53 +174,61 @@ async fn start_member(
     (member, published)
 }
 
-fn driver(place: &Place, world: &World, member_service: Arc<MemberService>) -> Driver {
+fn driver(
+    member_host: &MemberHost,
+    cluster: &ChaosCluster,
+    member_service: Arc<MemberService>,
+) -> Driver {
     let (ledgers, supervisor) = (
-        place.dir.path().join("ledger"),
-        place.dir.path().join("supervisor"),
+        member_host.dir.path().join("ledger"),
+        member_host.dir.path().join("supervisor"),
     );
     for dir in [&ledgers, &supervisor] {
         std::fs::create_dir_all(dir).unwrap();
     }
     let file = LedgerFile::new(&ledgers, &supervisor);
-    let ledger = file.load(&place.name).unwrap();
+    let ledger = file.load(&member_host.name).unwrap();
     let switch = if ledger.ready {
-        Switch::new(State::Ready, "as before this daemon started")
+        ReadinessSwitch::new(State::Ready, "as before this daemon started")
     } else {
-        Switch::new(State::Drained, "the node is being updated")
+        ReadinessSwitch::new(State::Drained, "the node is being updated")
     };
-    world
+    cluster
         .fleet
-        .with(|hosts| hosts.attach(&place.name, switch.clone()));
+        .with(|hosts| hosts.attach(&member_host.name, switch.clone()));
     let hands = ModelEffects {
-        name: place.name.clone(),
-        fleet: world.fleet.clone(),
+        name: member_host.name.clone(),
+        fleet: cluster.fleet.clone(),
         file,
-        random: Mutex::new(world.random()),
-        acts: AtomicU64::new(0),
+        random: Mutex::new(cluster.random()),
+        action_count: AtomicU64::new(0),
     };
     Driver {
         host: Host::new(ledger),
         effects: Arc::new(hands),
-        link: Arc::new(OwnHost {
+        link: Arc::new(AgentLink {
             member_service,
-            node: place.name.clone(),
+            node: member_host.name.clone(),
         }),
         switch,
-        boot: Boot::read().unwrap(),
+        boot: BootClock::read().unwrap(),
     }
 }
 
 /// Opens the store, retrying until the previous daemon has released it.
-async fn open_store(place: &Place, owner: store::Identity, fatal: &Fatal) -> Store {
-    let dir = place.dir.path().join("raft");
-    let end = Instant::now() + LATE;
+async fn open_store(member_host: &MemberHost, owner: store::Identity, fatal: &Fatal) -> Store {
+    let dir = member_host.dir.path().join("raft");
+    let end = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let (owner, fatal, clock) = (owner.clone(), fatal.clone(), platform::clock(place.id));
+        let (owner, fatal, clock) = (
+            owner.clone(),
+            fatal.clone(),
+            platform::clock(member_host.id),
+        );
         match Store::open_with_clock(&dir, owner, Presence::MayBeNew, fatal, clock) {
             Ok(store) => return store,
             Err(error) => assert!(Instant::now() < end, "still in use: {error}"),
         }
-        sleep(FREE_AGAIN).await;
+        sleep(REOPEN_DELAY).await;
     }
 }

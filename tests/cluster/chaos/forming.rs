@@ -13,25 +13,25 @@ use aegis_updates_core::state_machine::commands::{
     Command, CreateToken, FormCluster, JoinCluster, Settings,
 };
 use aegis_updates_raft::application::Node as RaftNode;
-use aegis_updates_raft::network::{JOIN, ask_to_join};
+use aegis_updates_raft::network::{JOIN, request_join};
 use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint};
 use aegis_updates_server::control::member_service::MemberService;
 use aegis_updates_server::control::peers::wire;
-use aegis_updates_server::control::peers::wire::{Admitted, JoinAnswer, JoinAsk};
+use aegis_updates_server::control::peers::wire::{Admitted, JoinRequest, JoinResponse};
 use aegis_updates_server::control::service::Service;
 use hyper::body::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::daemon::Place;
+use super::daemon::MemberHost;
 use super::member::Life;
 use super::platform::{empty_dir, free_address};
-use super::round::RESTS_WITHIN;
-use super::world::{PATIENCE, Seat, World};
-use crate::support::{CLUSTER, LATE, client, wall_now};
+use super::round::SETTLE_TIMEOUT;
+use super::world::{ChaosCluster, MemberEntry, REQUEST_TIMEOUT};
+use crate::support::{CLUSTER, WAIT_TIMEOUT, admin_call, wall_now};
 
-impl World {
+impl ChaosCluster {
     /// Starts the first member and forms the cluster.
-    pub async fn found(self: Arc<Self>) {
+    pub async fn start_founder(self: Arc<Self>) {
         let (name, address) = self.new_host().await;
         let request = Request::create().unwrap();
         let host = [address.ip().to_string()];
@@ -45,19 +45,19 @@ impl World {
         };
         let id = MemberId(1);
         let authority = Some(self.authority.clone());
-        let founder = self.founder(&name, id, address);
+        let form_command = self.form_command(&name, id, address);
         self.clone()
-            .sit(name.clone(), id, address, credentials, authority)
+            .start_member(name.clone(), id, address, credentials, authority)
             .await;
         let seat = RaftNode {
             name: name.to_string(),
             peer_addr: address.to_string(),
             key: None,
         };
-        self.on_within(LATE, &name, async move |member_service| {
+        self.call_with_timeout(WAIT_TIMEOUT, &name, async move |member_service| {
             let replica = member_service.replica();
             replica.member().init(seat).await.unwrap();
-            let form = replica.own(Command::FormCluster(founder));
+            let form = replica.member_request(Command::FormCluster(form_command));
             while replica.state().head.cluster.is_none() {
                 // This fails until the member has elected itself.
                 let _ = replica.submit(form.clone()).await;
@@ -67,7 +67,7 @@ impl World {
         .expect("the cluster is formed");
     }
 
-    fn founder(&self, name: &NodeName, id: MemberId, address: SocketAddr) -> FormCluster {
+    fn form_command(&self, name: &NodeName, id: MemberId, address: SocketAddr) -> FormCluster {
         FormCluster {
             cluster: CLUSTER.to_owned(),
             node: name.clone(),
@@ -79,7 +79,7 @@ impl World {
             key: None,
             watched: false,
             settings: Settings {
-                quorum_loss_grace_ms: self.setting.grace_ms,
+                quorum_loss_grace_ms: self.config.grace_ms,
                 url_allow: vec!["https://".to_owned()],
                 ..Settings::default()
             },
@@ -100,7 +100,7 @@ impl World {
             key: None,
         });
         let request = Request::create().unwrap();
-        let ask = JoinAsk {
+        let join_request = JoinRequest {
             owned_by: None,
             joiner: JoinCluster {
                 token: Digest::of(secret.as_bytes()),
@@ -118,15 +118,18 @@ impl World {
         };
         let began = Instant::now();
         let admitted = loop {
-            assert!(began.elapsed() < RESTS_WITHIN, "no member admitted {name}");
-            let door = self.any();
-            let call = client(token.clone());
+            assert!(
+                began.elapsed() < SETTLE_TIMEOUT,
+                "no member admitted {name}"
+            );
+            let contact = self.pick_member();
+            let call = admin_call(token.clone());
             // Ignore the result, because the command is rejected if the token already exists.
             let put = async move |member_service: Arc<MemberService>| {
                 drop(member_service.submit(call).await)
             };
-            self.on(&door, put).await;
-            match self.ask_in(&door, &ask).await {
+            self.call(&contact, put).await;
+            match self.request_join(&contact, &join_request).await {
                 Some(admitted) => break admitted,
                 None => sleep(Duration::from_millis(200)).await,
             }
@@ -137,27 +140,34 @@ impl World {
             key_pem: request.key_pem,
         };
         let id = admitted.member;
-        self.sit(name.clone(), id, address, credentials, None).await;
+        self.start_member(name.clone(), id, address, credentials, None)
+            .await;
         name
     }
 
-    async fn ask_in(&self, door: &NodeName, ask: &JoinAsk) -> Option<Admitted> {
+    async fn request_join(
+        &self,
+        contact: &NodeName,
+        join_request: &JoinRequest,
+    ) -> Option<Admitted> {
         let address = {
-            let seats = self.seats.lock().unwrap();
-            seats.get(door)?.place.address.to_string()
+            let seats = self.members.lock().unwrap();
+            seats.get(contact)?.host.address.to_string()
         };
-        let body = Bytes::from(wire::encode(ask).ok()?);
+        let body = Bytes::from(wire::encode(join_request).ok()?);
         let request = http::Request::post(JOIN).body(body).ok()?;
         let ours = fingerprint(&self.authority.certificate_pem).ok()?;
-        let answer = ask_to_join(&address, ours, request, PATIENCE).await.ok()?;
-        match wire::decode(answer.body()).ok()? {
-            JoinAnswer::Admitted(admitted) => Some(admitted),
+        let response = request_join(&address, ours, request, REQUEST_TIMEOUT)
+            .await
+            .ok()?;
+        match wire::decode(response.body()).ok()? {
+            JoinResponse::Admitted(admitted) => Some(admitted),
             _ => None,
         }
     }
 
     async fn new_host(&self) -> (NodeName, SocketAddr) {
-        let number = self.number();
+        let number = self.next_number();
         let name: NodeName = format!("node-{number}").parse().unwrap();
         let address = free_address(number).await;
         let place = usize::try_from(number).unwrap();
@@ -166,7 +176,7 @@ impl World {
     }
 
     /// Starts a member's daemon in an empty directory and adds it to `members`.
-    async fn sit(
+    async fn start_member(
         self: Arc<Self>,
         name: NodeName,
         id: MemberId,
@@ -174,7 +184,7 @@ impl World {
         credentials: Credentials,
         authority: Option<Authority>,
     ) {
-        let place = Arc::new(Place {
+        let place = Arc::new(MemberHost {
             name: name.clone(),
             id,
             address,
@@ -183,11 +193,11 @@ impl World {
             authority,
         });
         let life = Life::begin(place.clone(), self.clone()).await;
-        let seat = Seat {
-            place,
-            life: Some(life),
-            in_trouble: false,
+        let seat = MemberEntry {
+            host: place,
+            daemon: Some(life),
+            has_fault: false,
         };
-        self.seats.lock().unwrap().insert(name, seat);
+        self.members.lock().unwrap().insert(name, seat);
     }
 }

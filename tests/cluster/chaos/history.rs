@@ -8,21 +8,21 @@ use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::state_machine::state::State;
 use tokio::time::Instant;
 
-use super::checks::oracle::{self, Written};
-use super::checks::order::{self, Placed};
-use super::checks::registers::{self, Did, Op, Seen};
+use super::checks::oracle::{self, WriteOutcome};
+use super::checks::order::{self, IndexedRequest};
+use super::checks::registers::{self, ObservedPlan, Op, OpKind};
 
 pub struct History {
     start: Instant,
-    kept: Mutex<Kept>,
+    records: Mutex<Records>,
 }
 
 #[derive(Default)]
-struct Kept {
-    placed: Vec<Placed>,
+struct Records {
+    requests: Vec<IndexedRequest>,
     reads: Vec<Read>,
     writes: Vec<(PlanId, Op)>,
-    tokens: BTreeMap<String, Written>,
+    tokens: BTreeMap<String, WriteOutcome>,
 }
 
 /// A read's start and end times, and the revision and status that it saw for each plan.
@@ -32,7 +32,7 @@ impl Default for History {
     fn default() -> Self {
         Self {
             start: Instant::now(),
-            kept: Mutex::default(),
+            records: Mutex::default(),
         }
     }
 }
@@ -42,85 +42,85 @@ impl History {
         u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    pub fn read(&self, began_ns: u64, state: &State) {
+    pub fn record_read(&self, began_ns: u64, state: &State) {
         let ended_ns = self.now_ns();
         let plans = state.plans.iter();
         let plans = plans.map(|(id, plan)| (*id, (plan.revision, plan.status.name())));
-        let mut kept = self.kept.lock().unwrap();
-        kept.reads.push((began_ns, ended_ns, plans.collect()));
-        kept.placed.push(Placed {
+        let mut records = self.records.lock().unwrap();
+        records.reads.push((began_ns, ended_ns, plans.collect()));
+        records.requests.push(IndexedRequest {
             what: "a read".to_owned(),
             began_ns,
             ended_ns,
             index: state.head.applied,
-            writes: false,
+            is_write: false,
         });
     }
 
     /// Records an acknowledged write and its log index, for the real-time order check.
-    pub fn placed(&self, what: &str, began_ns: u64, index: u64) {
+    pub fn record_index(&self, what: &str, began_ns: u64, index: u64) {
         let ended_ns = self.now_ns();
-        self.kept.lock().unwrap().placed.push(Placed {
+        self.records.lock().unwrap().requests.push(IndexedRequest {
             what: what.to_owned(),
             began_ns,
             ended_ns,
             index,
-            writes: true,
+            is_write: true,
         });
     }
 
     /// Records a write to a plan. If its outcome is not `known`, it has no end time and may take
     /// effect at any later point.
-    pub fn wrote(&self, plan: PlanId, began_ns: u64, known: bool, did: Did) {
+    pub fn record_write(&self, plan: PlanId, began_ns: u64, known: bool, kind: OpKind) {
         let ended_ns = if known { self.now_ns() } else { u64::MAX };
         let op = Op {
             began_ns,
             ended_ns,
-            did,
+            kind,
         };
-        self.kept.lock().unwrap().writes.push((plan, op));
+        self.records.lock().unwrap().writes.push((plan, op));
     }
 
-    pub fn token(&self, name: String, answer: Written) {
-        self.kept.lock().unwrap().tokens.insert(name, answer);
+    pub fn record_token(&self, name: String, outcome: WriteOutcome) {
+        self.records.lock().unwrap().tokens.insert(name, outcome);
     }
 
     /// Checks the history against the cluster's final state and returns the violations.
-    pub fn judge(&self, state: &State) -> Vec<String> {
-        let kept = self.kept.lock().unwrap();
-        let mut wrong = Vec::new();
+    pub fn check(&self, state: &State) -> Vec<String> {
+        let records = self.records.lock().unwrap();
+        let mut violations = Vec::new();
         let mut judged = |invariant: &str, judged: Result<(), String>| {
             if let Err(detail) = judged {
-                wrong.push(format!("{invariant}: {detail}"));
+                violations.push(format!("{invariant}: {detail}"));
             }
         };
-        let there = state.tokens.keys().cloned().collect();
-        judged("I12", oracle::judge(&kept.tokens, &there));
-        judged("I13 by place", order::judge(&kept.placed));
-        for plan in kept.plans() {
-            let found = registers::judge(&kept.history_of(plan));
+        let present = state.tokens.keys().cloned().collect();
+        judged("I12", oracle::check(&records.tokens, &present));
+        judged("I13 by place", order::check(&records.requests));
+        for plan in records.plans() {
+            let found = registers::check(&records.history_of(plan));
             judged("I13", found.map_err(|detail| format!("{plan}: {detail}")));
             if !state.plans.contains_key(&plan) {
                 judged("I12", Err(format!("{plan} was seen and is lost")));
             }
         }
-        wrong
+        violations
     }
 
     pub fn trace(&self) -> String {
-        let kept = self.kept.lock().unwrap();
+        let records = self.records.lock().unwrap();
         format!(
             "{:?} {:?} {:?} {:?}",
-            kept.placed, kept.reads, kept.writes, kept.tokens
+            records.requests, records.reads, records.writes, records.tokens
         )
     }
 
     pub fn size(&self) -> usize {
-        self.kept.lock().unwrap().placed.len()
+        self.records.lock().unwrap().requests.len()
     }
 }
 
-impl Kept {
+impl Records {
     fn plans(&self) -> BTreeSet<PlanId> {
         let read = self.reads.iter().flat_map(|(_, _, plans)| plans.keys());
         let known = |(plan, op): &(PlanId, Op)| (op.ended_ns < u64::MAX).then_some(*plan);
@@ -138,15 +138,17 @@ impl Kept {
             .reads
             .iter()
             .filter(|(_, _, plans)| plans.contains_key(&plan));
-        let told = saw.map(|(_, ended_ns, _)| *ended_ns);
-        let told = told.chain(ops.iter().map(|op| op.ended_ns)).min();
+        let first_seen_ns = saw.map(|(_, ended_ns, _)| *ended_ns);
+        let first_seen_ns = first_seen_ns.chain(ops.iter().map(|op| op.ended_ns)).min();
         for (began_ns, ended_ns, plans) in &self.reads {
-            let seen: Seen = plans.get(&plan).copied();
-            if seen.is_some() || told.is_some_and(|told| *began_ns > told) {
+            let seen: ObservedPlan = plans.get(&plan).copied();
+            if seen.is_some()
+                || first_seen_ns.is_some_and(|first_seen_ns| *began_ns > first_seen_ns)
+            {
                 ops.push(Op {
                     began_ns: *began_ns,
                     ended_ns: *ended_ns,
-                    did: Did::Read(seen),
+                    kind: OpKind::Read(seen),
                 });
             }
         }

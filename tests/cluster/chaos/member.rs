@@ -4,18 +4,18 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 
-use aegis_updates_server::control::machine::Published;
+use aegis_updates_server::control::machine::PublishedState;
 use aegis_updates_server::control::member_service::MemberService;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use super::daemon::{Place, open};
-use super::world::World;
-use crate::support::LATE;
+use super::daemon::{MemberHost, open};
+use super::world::ChaosCluster;
+use crate::support::WAIT_TIMEOUT;
 
 /// One run of a daemon, from its start until it is killed.
 pub struct Life {
     pub member_service: Arc<MemberService>,
-    pub published: Arc<Published>,
+    pub published: Arc<PublishedState>,
     runtime: Runtime,
     gate: Arc<Gate>,
     dying: Arc<AtomicBool>,
@@ -29,7 +29,7 @@ struct Gate {
 }
 
 impl Life {
-    pub async fn begin(place: Arc<Place>, world: Arc<World>) -> Self {
+    pub async fn begin(place: Arc<MemberHost>, world: Arc<ChaosCluster>) -> Self {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name(format!("member-{}", place.id))
@@ -81,7 +81,7 @@ impl Life {
             ..
         } = self;
         drop((member_service, published));
-        let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(LATE));
+        let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(WAIT_TIMEOUT));
         ended.await.unwrap();
     }
 }

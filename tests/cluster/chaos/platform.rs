@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use crate::support::LATE;
+use crate::support::WAIT_TIMEOUT;
 
 /// Every kind of fault, with the minimum number of occurrences per 100 rounds of a long run.
 pub const FAULTS: &[(&str, u64)] = &[
@@ -56,7 +56,7 @@ pub async fn free_address(number: u64) -> SocketAddr {
 }
 
 pub async fn listen(address: SocketAddr) -> TcpListener {
-    let end = Instant::now() + LATE;
+    let end = Instant::now() + WAIT_TIMEOUT;
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,

@@ -16,43 +16,43 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::checks::registers::Did;
+use super::checks::registers::OpKind;
 use super::clients::Client;
-use super::met::Met;
-use super::setting::Setting;
-use super::trouble::{Trouble, supervise};
-use super::world::World;
-use crate::support::client;
+use super::met::Coverage;
+use super::setting::RoundConfig;
+use super::trouble::{FaultInjector, supervise};
+use super::world::ChaosCluster;
+use crate::support::admin_call;
 
 /// How long the cluster may take to settle. The longest plan deadlines are a minute, and several
 /// can run in sequence.
-pub const RESTS_WITHIN: Duration = Duration::from_secs(240);
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(240);
 /// The interval at which a round that has not settled prints the reason.
-const SLOW: Duration = Duration::from_secs(20);
-const BEAT: Duration = Duration::from_millis(20);
-const LOOK: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL: Duration = Duration::from_secs(20);
+const TICK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub struct Ended {
+pub struct RoundResult {
     /// Every violation that the round found.
-    pub wrong: Vec<String>,
+    pub violations: Vec<String>,
     /// A one-line summary with the time of each phase.
-    pub told: String,
+    pub summary: String,
     /// A digest of the run. It depends only on the seed if time is simulated.
     #[allow(dead_code)] // Only the replay suite reads it.
     pub trace: Digest,
 }
 
-pub async fn run(seed: u64, setting: Setting, met: Arc<Met>) -> Ended {
+pub async fn run(seed: u64, setting: RoundConfig, coverage: Arc<Coverage>) -> RoundResult {
     let began = Instant::now();
     let mut random = Random::new(seed ^ 0x5eed);
-    let world = World::form(seed, setting, met).await;
+    let cluster = ChaosCluster::form(seed, setting, coverage).await;
     let formed = began.elapsed();
     let (stop, stopped) = watch::channel(false);
-    let mut beats = JoinSet::new();
-    beats.spawn(beat(world.clone()));
-    beats.spawn(supervise(world.clone()));
-    let mut busy = clients(&world, &mut random, &stopped);
-    if !world.setting.calm {
+    let mut background = JoinSet::new();
+    background.spawn(tick_databases(cluster.clone()));
+    background.spawn(supervise(cluster.clone()));
+    let mut busy = clients(&cluster, &mut random, &stopped);
+    if !cluster.config.calm {
         // Vary the fault rate, so that plans make progress in some rounds and hardly any in others.
         let pace = if random.percent(60) {
             (500, 3_000)
@@ -60,61 +60,65 @@ pub async fn run(seed: u64, setting: Setting, met: Arc<Met>) -> Ended {
             (100, 900)
         };
         for number in 0..2 {
-            let trouble = Trouble {
-                world: world.clone(),
+            let trouble = FaultInjector {
+                cluster: cluster.clone(),
                 random: random.split(),
                 stop: stopped.clone(),
-                moves_members: number == 0,
+                changes_membership: number == 0,
                 pace,
             };
             busy.spawn(trouble.run());
         }
     }
-    sleep(Duration::from_millis(world.setting.troubles_ms)).await;
+    sleep(Duration::from_millis(cluster.config.fault_phase_ms)).await;
     let _ = stop.send(true);
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     while let Some(ended) = busy.join_next().await {
         if let Err(panicked) = ended {
-            wrong.push(format!("a task of the test: {panicked}"));
+            violations.push(format!("a task of the test: {panicked}"));
         }
     }
-    let troubled = began.elapsed();
+    let faults_ended = began.elapsed();
     if random.percent(60) {
-        go_on(&world).await;
+        resume_paused_plan(&cluster).await;
     }
-    if let Err(unrest) = rest(&world).await {
-        wrong.push(format!(
-            "I11: not at rest within {RESTS_WITHIN:?}: {unrest}"
+    if let Err(unsettled_reason) = wait_until_settled(&cluster).await {
+        violations.push(format!(
+            "I11: not at rest within {SETTLE_TIMEOUT:?}: {unsettled_reason}"
         ));
     }
-    let rested = began.elapsed();
-    wrong.extend(judge(&world).await);
-    beats.shutdown().await;
-    let requests = world.history.size();
-    end(&world).await;
+    let settled = began.elapsed();
+    violations.extend(collect_violations(&cluster).await);
+    background.shutdown().await;
+    let requests = cluster.history.size();
+    stop_members(&cluster).await;
     let told = format!(
-        "{} members, formed {formed:.1?}, troubles over {troubled:.1?}, at rest {rested:.1?}, \
+        "{} members, formed {formed:.1?}, troubles over {faults_ended:.1?}, at rest {settled:.1?}, \
          {requests} requests, {} wrong",
-        world.setting.members,
-        wrong.len()
+        cluster.config.members,
+        violations.len()
     );
-    let trace = world.watch.trace(&world.history);
-    Ended { wrong, told, trace }
+    let trace = cluster.checker.trace(&cluster.history);
+    RoundResult {
+        violations,
+        summary: told,
+        trace,
+    }
 }
 
 fn clients(
-    world: &Arc<World>,
+    cluster: &Arc<ChaosCluster>,
     random: &mut Random,
     stopped: &watch::Receiver<bool>,
 ) -> JoinSet<()> {
     let mut busy = JoinSet::new();
-    for number in 0..world.setting.clients {
+    for number in 0..cluster.config.clients {
         let client = Client {
-            world: world.clone(),
+            cluster: cluster.clone(),
             random: random.split(),
-            steers: if number == 0 { 40 } else { 3 },
-            pause: world.setting.pause_ms,
-            traces: 0,
+            plan_command_percent: if number == 0 { 40 } else { 3 },
+            pause: cluster.config.pause_ms,
+            tokens_written: 0,
             number,
         };
         busy.spawn(client.run(stopped.clone()));
@@ -123,16 +127,16 @@ fn clients(
 }
 
 /// Advances the model databases periodically, independently of the daemons.
-async fn beat(world: Arc<World>) {
+async fn tick_databases(cluster: Arc<ChaosCluster>) {
     loop {
-        world.fleet.with(|_| ());
-        sleep(BEAT).await;
+        cluster.fleet.with(|_| ());
+        sleep(TICK_INTERVAL).await;
     }
 }
 
 /// Resumes the active plan if it is paused, as an operator would after the faults have stopped.
-async fn go_on(world: &Arc<World>) {
-    let Some(state) = read(world).await else {
+async fn resume_paused_plan(cluster: &Arc<ChaosCluster>) {
+    let Some(state) = read(cluster).await else {
         return;
     };
     let Some(plan) = state.live_plan() else {
@@ -143,74 +147,79 @@ async fn go_on(world: &Arc<World>) {
     };
     let (plan, direction) = (plan.id, Some(of));
     drop(state);
-    let began_ns = world.history.now_ns();
-    let call = client(Command::ResumePlan(ResumePlan { plan, direction }));
-    let asked = world.any();
-    let said = world.on(&asked, move |member_service| async move {
+    let began_ns = cluster.history.now_ns();
+    let call = admin_call(Command::ResumePlan(ResumePlan { plan, direction }));
+    let target = cluster.pick_member();
+    let response = cluster.call(&target, move |member_service| async move {
         member_service.submit(call).await
     });
-    let steered = |revision| Did::Steered {
+    let steered = |revision| OpKind::Controlled {
         event: "resume",
         revision,
     };
-    match said.await {
+    match response.await {
         Some(Ok(Reply::Plan { revision, .. })) => {
-            world.met.count("resumed_in_the_end");
+            cluster.coverage.count("resumed_in_the_end");
             let did = steered(Some(revision));
-            world.history.wrote(plan, began_ns, true, did);
+            cluster.history.record_write(plan, began_ns, true, did);
         }
         Some(Ok(_) | Err(WriteError::Refused(_))) => {}
         Some(Err(WriteError::NotWritten(_) | WriteError::OutcomeUnknown)) | None => {
-            world.history.wrote(plan, began_ns, false, steered(None));
+            cluster
+                .history
+                .record_write(plan, began_ns, false, steered(None));
         }
     }
 }
 
-async fn rest(world: &Arc<World>) -> Result<(), String> {
-    let (began, mut told) = (Instant::now(), SLOW);
+async fn wait_until_settled(cluster: &Arc<ChaosCluster>) -> Result<(), String> {
+    let (began, mut told) = (Instant::now(), REPORT_INTERVAL);
     loop {
-        let Some(unrest) = unrest(world).await else {
+        let Some(unsettled_reason) = unsettled_reason(cluster).await else {
             return Ok(());
         };
         let waited = began.elapsed();
-        if waited > RESTS_WITHIN {
-            return Err(unrest);
+        if waited > SETTLE_TIMEOUT {
+            return Err(unsettled_reason);
         }
         if waited > told {
-            eprintln!("no rest after {waited:.0?}: {unrest}");
-            told += SLOW;
+            eprintln!("no rest after {waited:.0?}: {unsettled_reason}");
+            told += REPORT_INTERVAL;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the reason why the cluster has not settled, if any. Also kills the daemons of removed
 /// members.
-async fn unrest(world: &Arc<World>) -> Option<String> {
-    let Some(state) = read(world).await else {
-        return Some(format!("a member does not answer\n{}", world.told()));
+async fn unsettled_reason(cluster: &Arc<ChaosCluster>) -> Option<String> {
+    let Some(state) = read(cluster).await else {
+        return Some(format!(
+            "a member does not answer\n{}",
+            cluster.describe_members()
+        ));
     };
-    bury(world, &state).await;
+    kill_removed_member(cluster, &state).await;
     let moves = state.plans.values().find_map(|plan| match plan.status {
         Status::InProgress | Status::RollingBack => Some(format!("{} is {}", plan.id, plan.status)),
         Status::Paused { .. } if plan.cancelling => Some(format!("{} is being cancelled", plan.id)),
         _ => None,
     });
     if let Some(moves) = moves {
-        return Some(format!("{moves}; {}", waits(world).await));
+        return Some(format!("{moves}; {}", describe_waits(cluster).await));
     }
     if let Some(change) = &state.head.membership.opened {
         return Some(format!("membership changes: {change:?}"));
     }
-    if let Some(left_out) = world.fleet.with(|hosts| hosts.left_out()) {
+    if let Some(left_out) = cluster.fleet.with(|hosts| hosts.find_stuck_drain()) {
         let nodes: Vec<_> = state.nodes.values().collect();
         return Some(format!("{left_out}: {nodes:?}"));
     }
     // No member is added while a node holds a slot, which a paused plan can do indefinitely. Ignore
     // members that are still waiting to be added.
-    let in_hand = state.nodes.values().any(|node| node.slot.is_some());
-    let mut states = world.states();
-    states.retain(|(_, state)| !in_hand || state.head.applied > 0);
+    let slot_held = state.nodes.values().any(|node| node.slot.is_some());
+    let mut states = cluster.states();
+    states.retain(|(_, state)| !slot_held || state.head.applied > 0);
     let same = |state: &Arc<State>| state.head.applied == states[0].1.head.applied;
     let apart: Vec<_> = states
         .iter()
@@ -219,41 +228,44 @@ async fn unrest(world: &Arc<World>) -> Option<String> {
     if states.iter().all(|(_, state)| same(state)) {
         return None;
     }
-    Some(format!("members are apart: {apart:?}\n{}", world.told()))
+    Some(format!(
+        "members are apart: {apart:?}\n{}",
+        cluster.describe_members()
+    ))
 }
 
-async fn read(world: &Arc<World>) -> Option<Arc<State>> {
-    let began_ns = world.history.now_ns();
-    let asked = world.any();
-    let read = world.on(&asked, async |member_service| {
+async fn read(cluster: &Arc<ChaosCluster>) -> Option<Arc<State>> {
+    let began_ns = cluster.history.now_ns();
+    let target = cluster.pick_member();
+    let read = cluster.call(&target, async |member_service| {
         member_service.read(Consistency::Linearizable).await
     });
     let state = read.await?.ok()?.state;
-    world.history.read(began_ns, &state);
+    cluster.history.record_read(began_ns, &state);
     Some(state)
 }
 
 /// Kills the daemon of one member that has been removed from the cluster, if there is one.
-async fn bury(world: &Arc<World>, state: &State) {
+async fn kill_removed_member(cluster: &Arc<ChaosCluster>, state: &State) {
     let gone = {
-        let mut seats = world.seats.lock().unwrap();
+        let mut seats = cluster.members.lock().unwrap();
         let gone = seats.keys().find(|name| !state.nodes.contains_key(*name));
         let gone = gone.cloned();
         gone.and_then(|name| seats.remove(&name))
     };
-    if let Some(life) = gone.and_then(|seat| seat.life) {
+    if let Some(life) = gone.and_then(|seat| seat.daemon) {
         life.kill().await;
     }
 }
 
-async fn waits(world: &Arc<World>) -> String {
-    let asked = world.any();
-    let explained = world.on(&asked, async |member_service| {
+async fn describe_waits(cluster: &Arc<ChaosCluster>) -> String {
+    let target = cluster.pick_member();
+    let explained = cluster.call(&target, async |member_service| {
         member_service.explain().await
     });
     match explained.await {
-        Some(Ok(waits)) => {
-            let told = waits.iter();
+        Some(Ok(describe_waits)) => {
+            let told = describe_waits.iter();
             let told: Vec<String> = told
                 .map(|wait| format!("{} {:?}: {}", wait.code, wait.subject, wait.detail))
                 .collect();
@@ -265,10 +277,12 @@ async fn waits(world: &Arc<World>) -> String {
 
 /// Collects the violations found during the round, and checks the final states and the client
 /// history.
-async fn judge(world: &Arc<World>) -> Vec<String> {
-    let mut wrong = world.fleet.with(|hosts| std::mem::take(&mut hosts.wrong));
-    wrong.extend(world.watch.take_wrong());
-    let states = world.states();
+async fn collect_violations(cluster: &Arc<ChaosCluster>) -> Vec<String> {
+    let mut violations = cluster
+        .fleet
+        .with(|hosts| std::mem::take(&mut hosts.violations));
+    violations.extend(cluster.checker.take_violations());
+    let states = cluster.states();
     let digests: Vec<_> = states
         .iter()
         .map(|(id, state)| (*id, state.head.applied, image::digest(state)))
@@ -276,19 +290,19 @@ async fn judge(world: &Arc<World>) -> Vec<String> {
     for (id, applied, digest) in &digests {
         let (first, at, known) = &digests[0];
         if applied == at && digest != known {
-            wrong.push(format!("I14: members {first} and {id} differ at {at}"));
+            violations.push(format!("I14: members {first} and {id} differ at {at}"));
         }
     }
     match states.first() {
-        Some((_, state)) => wrong.extend(world.history.judge(state)),
-        None => wrong.push("no member is running".to_owned()),
+        Some((_, state)) => violations.extend(cluster.history.check(state)),
+        None => violations.push("no member is running".to_owned()),
     }
-    wrong
+    violations
 }
 
-async fn end(world: &Arc<World>) {
-    let seats = std::mem::take(&mut *world.seats.lock().unwrap());
-    for life in seats.into_values().filter_map(|seat| seat.life) {
+async fn stop_members(cluster: &Arc<ChaosCluster>) {
+    let seats = std::mem::take(&mut *cluster.members.lock().unwrap());
+    for life in seats.into_values().filter_map(|seat| seat.daemon) {
         life.end().await;
     }
 }

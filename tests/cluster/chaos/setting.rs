@@ -17,27 +17,27 @@ use aegis_updates_testbed::simulation::world::host::Behaviour;
 use super::fleet::Hosts;
 
 #[derive(Debug, Clone)]
-pub struct Setting {
+pub struct RoundConfig {
     pub members: usize,
     pub strategy: Strategy,
     pub grace_ms: u64,
     /// Disables faults, to show that a round without them is an ordinary rolling update.
     pub calm: bool,
-    pub troubles_ms: u64,
+    pub fault_phase_ms: u64,
     pub clients: u64,
     /// The minimum and maximum delay between two requests of a client, in milliseconds.
     pub pause_ms: (u64, u64),
 }
 
-impl Setting {
-    pub fn draw(random: &mut Random) -> Self {
+impl RoundConfig {
+    pub fn random(random: &mut Random) -> Self {
         let members = if random.percent(60) { 3 } else { 5 };
         Self {
             members,
             strategy: strategy(random, members),
             grace_ms: 5_000,
             calm: false,
-            troubles_ms: 12_000,
+            fault_phase_ms: 12_000,
             clients: 5,
             pause_ms: (10, 80),
         }
@@ -50,7 +50,7 @@ impl Setting {
             strategy: strategy(&mut random, members),
             grace_ms: 20_000,
             calm: true,
-            ..Self::draw(&mut random)
+            ..Self::random(&mut random)
         }
     }
 }
@@ -108,9 +108,9 @@ fn strategy(random: &mut Random, members: usize) -> Strategy {
 
 /// Registers a new release with the model hosts. A `bad` release misbehaves either on all hosts or
 /// on one.
-pub fn shelve(hosts: &mut Hosts, random: &mut Random, number: u64, bad: bool) -> Release {
+pub fn add_release(hosts: &mut Hosts, random: &mut Random, number: u64, bad: bool) -> Release {
     let version = format!("1.{number}.0");
-    let evil = *random
+    let fault = *random
         .pick(&[
             Behaviour::NeverHealthy,
             Behaviour::CrashesAtStart,
@@ -120,10 +120,10 @@ pub fn shelve(hosts: &mut Hosts, random: &mut Random, number: u64, bad: bool) ->
         ])
         .unwrap();
     let everywhere = random.percent(40);
-    let on_one = BTreeMap::from([(random.between(1, 3) as usize, evil)]);
+    let on_one = BTreeMap::from([(random.between(1, 3) as usize, fault)]);
     let (usual, on) = match (bad, everywhere) {
         (false, _) => (Behaviour::Good, BTreeMap::new()),
-        (true, true) => (evil, BTreeMap::new()),
+        (true, true) => (fault, BTreeMap::new()),
         (true, false) => (Behaviour::Good, on_one),
     };
     let sha256 = Digest::of(version.as_bytes());
@@ -131,13 +131,13 @@ pub fn shelve(hosts: &mut Hosts, random: &mut Random, number: u64, bad: bool) ->
         version: version.clone(),
         digest: sha256,
     };
-    hosts.shelf.insert(
+    hosts.releases.insert(
         sha256,
         host::Release {
             binary,
-            form: 0,
-            usual,
-            on,
+            data_format: 0,
+            default_behaviour: usual,
+            overrides: on,
         },
     );
     Release {

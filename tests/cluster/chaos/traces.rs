@@ -4,12 +4,12 @@
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::state_machine::commands::Command;
 use aegis_updates_core::state_machine::submission::RequestKey;
-use aegis_updates_server::control::peers::wire::Written as Answer;
-use aegis_updates_server::control::service::{Call, WriteError};
+use aegis_updates_server::control::peers::wire::CommittedWrite;
+use aegis_updates_server::control::service::{WriteError, WriteRequest};
 
-use super::checks::oracle::Written;
+use super::checks::oracle::WriteOutcome;
 use super::clients::Client;
-use crate::support::{client, token};
+use crate::support::{admin_call, create_token};
 
 /// The maximum number of attempts for a write whose outcome is unknown.
 const TRIES: usize = 3;
@@ -17,40 +17,46 @@ const TRIES: usize = 3;
 impl Client {
     /// Writes a token, retrying with the same key while the outcome is unknown. Sometimes repeats
     /// an acknowledged write, which must return the same reply.
-    pub async fn leave_trace(&mut self) {
-        self.traces += 1;
-        let name = format!("trace-{}-{}", self.number, self.traces);
-        let began_ns = self.world.history.now_ns();
-        let answer = match self.write_once(&name, token(&name)).await {
+    pub async fn write_token(&mut self) {
+        self.tokens_written += 1;
+        let name = format!("trace-{}-{}", self.number, self.tokens_written);
+        let began_ns = self.cluster.history.now_ns();
+        let answer = match self.write_with_retries(&name, create_token(&name)).await {
             Ok(answer) => {
-                self.world.history.placed(&name, began_ns, answer.index);
+                self.cluster
+                    .history
+                    .record_index(&name, began_ns, answer.index);
                 if self.random.percent(30) {
-                    self.repeat(&name, &answer).await;
+                    self.check_repeat(&name, &answer).await;
                 }
-                Written::Acknowledged
+                WriteOutcome::Acknowledged
             }
-            Err(WriteError::OutcomeUnknown) => Written::Unknown,
-            Err(_) => Written::Never,
+            Err(WriteError::OutcomeUnknown) => WriteOutcome::Unknown,
+            Err(_) => WriteOutcome::Never,
         };
-        self.world.history.token(name, answer);
+        self.cluster.history.record_token(name, answer);
     }
 
-    async fn repeat(&self, name: &str, first: &Answer) {
-        let now = match self.write(Some(name), token(name)).await {
+    async fn check_repeat(&self, name: &str, first: &CommittedWrite) {
+        let now = match self.write(Some(name), create_token(name)).await {
             Ok(again) => Ok(again.reply),
             Err(WriteError::Refused(refusal)) => Err(refusal),
             Err(WriteError::NotWritten(_) | WriteError::OutcomeUnknown) => return,
         };
         let then = &first.reply;
         if now.as_ref() != Ok(then) {
-            let told = format!("{name} was answered {then:?}, and under the same key {now:?}");
-            self.world.watch.wrong(told);
+            let message = format!("{name} was answered {then:?}, and under the same key {now:?}");
+            self.cluster.checker.report_violation(message);
         }
     }
 
     /// Sends a write, and retries while its outcome is unknown. Only the first attempt can yield
     /// `NotWritten`, because a later one says nothing about the attempts before it.
-    async fn write_once(&self, key: &str, command: Command) -> Result<Answer, WriteError> {
+    async fn write_with_retries(
+        &self,
+        key: &str,
+        command: Command,
+    ) -> Result<CommittedWrite, WriteError> {
         let mut answer = self.write(Some(key), command.clone()).await;
         for _ in 1..TRIES {
             if answer != Err(WriteError::OutcomeUnknown) {
@@ -67,17 +73,21 @@ impl Client {
         answer
     }
 
-    pub async fn write(&self, key: Option<&str>, command: Command) -> Result<Answer, WriteError> {
+    pub async fn write(
+        &self,
+        key: Option<&str>,
+        command: Command,
+    ) -> Result<CommittedWrite, WriteError> {
         let request = key.map(|key| RequestKey {
             key: key.to_owned(),
             body: Digest::of(key.as_bytes()),
         });
-        let call = Call {
+        let call = WriteRequest {
             request,
-            ..client(command)
+            ..admin_call(command)
         };
-        let asked = self.world.any();
-        let wrote = self.world.on(&asked, async move |member_service| {
+        let target = self.cluster.pick_member();
+        let wrote = self.cluster.call(&target, async move |member_service| {
             member_service.replica().submit(call).await
         });
         wrote.await.unwrap_or(Err(WriteError::OutcomeUnknown))

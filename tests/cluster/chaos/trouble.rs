@@ -16,28 +16,28 @@ use tokio::time::sleep;
 
 use super::member::Life;
 use super::platform;
-use super::weather::Rough;
-use super::world::World;
-use crate::support::client;
+use super::weather::FaultRates;
+use super::world::ChaosCluster;
+use crate::support::admin_call;
 
 /// How long the supervisor takes to notice that a daemon has exited.
-const SUPERVISED: Duration = Duration::from_millis(100);
+const SUPERVISOR_DELAY: Duration = Duration::from_millis(100);
 
-pub struct Trouble {
-    pub world: Arc<World>,
+pub struct FaultInjector {
+    pub cluster: Arc<ChaosCluster>,
     pub random: Random,
     pub stop: watch::Receiver<bool>,
     /// Whether this injector may still add and remove a member. Only one injector does so, once per
     /// round.
-    pub moves_members: bool,
+    pub changes_membership: bool,
     /// The minimum and maximum delay between two faults, in milliseconds.
     pub pace: (u64, u64),
 }
 
-impl Trouble {
+impl FaultInjector {
     pub async fn run(mut self) {
-        if self.moves_members && self.random.percent(40) {
-            self.move_members().await;
+        if self.changes_membership && self.random.percent(40) {
+            self.replace_member().await;
         }
         while !self.is_over() {
             let (least, most) = self.pace;
@@ -46,13 +46,13 @@ impl Trouble {
             match self.random.between(0, 99) {
                 0..=21 => self.kill().await,
                 22..=37 => self.freeze().await,
-                38..=60 => self.cut().await,
-                61..=76 => self.rough().await,
+                38..=60 => self.partition().await,
+                61..=76 => self.degrade_network().await,
                 77..=84 => self.transfer().await,
-                85..=88 => self.falls_ill(),
-                89..=92 => self.database_dies(),
-                93..=94 => self.origin_is_down(),
-                _ if self.moves_members => self.move_members().await,
+                85..=88 => self.make_database_unhealthy(),
+                89..=92 => self.crash_database(),
+                93..=94 => self.take_origin_down(),
+                _ if self.changes_membership => self.replace_member().await,
                 _ => {}
             }
         }
@@ -63,7 +63,7 @@ impl Trouble {
     }
 
     /// Sleeps for a random number of milliseconds in the range, or until the fault phase ends.
-    pub async fn lasts(&mut self, least: u64, most: u64) {
+    pub async fn sleep_random(&mut self, least: u64, most: u64) {
         let ms = self.random.between(least, most);
         tokio::select! {
             () = sleep(Duration::from_millis(ms)) => {}
@@ -72,64 +72,68 @@ impl Trouble {
     }
 
     /// Picks and reserves a member that no other fault is affecting.
-    fn victim(&mut self) -> Option<NodeName> {
-        let mut seats = self.world.seats.lock().unwrap();
-        let free = seats.iter().filter(|(_, seat)| !seat.in_trouble);
+    fn reserve_member(&mut self) -> Option<NodeName> {
+        let mut seats = self.cluster.members.lock().unwrap();
+        let free = seats.iter().filter(|(_, seat)| !seat.has_fault);
         let free: Vec<NodeName> = free.map(|(name, _)| name.clone()).collect();
         let name = self.random.pick(&free)?.clone();
-        seats.get_mut(&name)?.in_trouble = true;
+        seats.get_mut(&name)?.has_fault = true;
         Some(name)
     }
 
-    pub fn leave(&self, name: &NodeName) {
-        let mut seats = self.world.seats.lock().unwrap();
+    pub fn release_member(&self, name: &NodeName) {
+        let mut seats = self.cluster.members.lock().unwrap();
         if let Some(seat) = seats.get_mut(name) {
-            seat.in_trouble = false;
+            seat.has_fault = false;
         }
     }
 
     async fn kill(&mut self) {
-        let Some(name) = self.victim() else { return };
-        let world = self.world.clone();
+        let Some(name) = self.reserve_member() else {
+            return;
+        };
+        let world = self.cluster.clone();
         let dead = async {
-            world.met.count("kill");
+            world.coverage.count("kill");
             let most = if self.random.percent(20) {
                 6_000
             } else {
                 2_000
             };
-            self.lasts(50, most).await;
+            self.sleep_random(50, most).await;
         };
         restart(&world, &name, dead).await;
-        self.leave(&name);
+        self.release_member(&name);
     }
 
     async fn freeze(&mut self) {
-        let Some(name) = self.victim() else { return };
-        self.with_life(&name, Life::freeze);
-        self.world.met.count(platform::STILL);
+        let Some(name) = self.reserve_member() else {
+            return;
+        };
+        self.with_daemon(&name, Life::freeze);
+        self.cluster.coverage.count(platform::STILL);
         // Sometimes freeze for longer than a permit's lease.
         let (least, most) = if self.random.percent(25) {
             (4_200, 7_000)
         } else {
             (200, 2_500)
         };
-        self.lasts(least, most).await;
-        self.with_life(&name, Life::thaw);
-        self.leave(&name);
+        self.sleep_random(least, most).await;
+        self.with_daemon(&name, Life::thaw);
+        self.release_member(&name);
     }
 
-    fn with_life(&self, name: &NodeName, act: impl FnOnce(&Life)) {
-        let seats = self.world.seats.lock().unwrap();
-        if let Some(life) = seats.get(name).and_then(|seat| seat.life.as_ref()) {
+    fn with_daemon(&self, name: &NodeName, act: impl FnOnce(&Life)) {
+        let seats = self.cluster.members.lock().unwrap();
+        if let Some(life) = seats.get(name).and_then(|seat| seat.daemon.as_ref()) {
             act(life);
         }
     }
 
-    async fn cut(&mut self) {
+    async fn partition(&mut self) {
         let ids: Vec<u64> = {
-            let seats = self.world.seats.lock().unwrap();
-            seats.values().map(|seat| seat.place.id.0).collect()
+            let seats = self.cluster.members.lock().unwrap();
+            seats.values().map(|seat| seat.host.id.0).collect()
         };
         let Some(one) = self.random.pick(&ids).copied() else {
             return;
@@ -148,98 +152,98 @@ impl Trouble {
                 ("cut_two_ways", there.chain(back).collect())
             }
         };
-        self.world.met.count(what);
-        self.world.weather.cut(ways, self.random.percent(30));
+        self.cluster.coverage.count(what);
+        self.cluster.network.cut(ways, self.random.percent(30));
         let most = if self.random.percent(10) {
             8_000
         } else {
             3_000
         };
-        self.lasts(200, most).await;
-        self.world.weather.heal();
+        self.sleep_random(200, most).await;
+        self.cluster.network.heal();
     }
 
-    async fn rough(&mut self) {
+    async fn degrade_network(&mut self) {
         let upto = |random: &mut Random, most| random.between(0, most);
-        self.world.weather.blow(Rough {
+        self.cluster.network.set_rates(FaultRates {
             dropped: upto(&mut self.random, 20),
             delayed: upto(&mut self.random, 30),
-            doubled: upto(&mut self.random, 30),
+            duplicated: upto(&mut self.random, 30),
             reordered: upto(&mut self.random, 10),
         });
-        self.lasts(500, 3_000).await;
-        self.world.weather.blow(Rough::default());
+        self.sleep_random(500, 3_000).await;
+        self.cluster.network.set_rates(FaultRates::default());
     }
 
     async fn transfer(&mut self) {
-        let to = self.world.any();
-        let actor = client(Command::PausePlan(PausePlan {
+        let to = self.cluster.pick_member();
+        let actor = admin_call(Command::PausePlan(PausePlan {
             plan: aegis_updates_core::base::ids::PlanId(0),
         }))
         .actor;
-        let asked = self.world.any();
-        let moved = self.world.on(&asked, async move |member_service| {
+        let target = self.cluster.pick_member();
+        let moved = self.cluster.call(&target, async move |member_service| {
             member_service.transfer_leader(actor, None, to).await
         });
         if moved.await == Some(Ok(Reply::Done)) {
-            self.world.met.count("transfer");
+            self.cluster.coverage.count("transfer");
         }
     }
 
-    fn falls_ill(&mut self) {
-        let (name, lasts) = (self.world.any(), self.random.between(300, 4_000));
-        self.world.met.count("database_sick");
-        self.world.fleet.with(|hosts| {
-            if let Some(process) = &mut hosts.one(&name).host.process {
-                process.sick_until_ms = now_ms() + lasts;
+    fn make_database_unhealthy(&mut self) {
+        let (name, lasts) = (self.cluster.pick_member(), self.random.between(300, 4_000));
+        self.cluster.coverage.count("database_sick");
+        self.cluster.fleet.with(|hosts| {
+            if let Some(process) = &mut hosts.host_mut(&name).host.process {
+                process.unhealthy_until_ms = now_ms() + lasts;
             }
         });
     }
 
-    fn database_dies(&mut self) {
-        let name = self.world.any();
-        self.world.met.count("database_dies");
-        self.world.fleet.with(|hosts| {
-            let one = hosts.one(&name);
+    fn crash_database(&mut self) {
+        let name = self.cluster.pick_member();
+        self.cluster.coverage.count("database_dies");
+        self.cluster.fleet.with(|hosts| {
+            let one = hosts.host_mut(&name);
             if one.host.process.is_some() {
                 one.ends_at_ms = Some(now_ms());
             }
         });
     }
 
-    fn origin_is_down(&mut self) {
+    fn take_origin_down(&mut self) {
         let lasts = self.random.between(500, 3_000);
-        self.world.met.count("origin_down");
-        self.world.fleet.with(|hosts| {
+        self.cluster.coverage.count("origin_down");
+        self.cluster.fleet.with(|hosts| {
             hosts.origin_down_until_ms = now_ms() + lasts;
         });
     }
 }
 
 /// Restarts daemons that exited because their disk stalled, as a service manager would.
-pub async fn supervise(world: Arc<World>) {
+pub async fn supervise(world: Arc<ChaosCluster>) {
     loop {
-        sleep(SUPERVISED).await;
-        let fallen = std::mem::take(&mut *world.fallen.lock().unwrap());
-        for name in fallen {
-            restart(&world, &name, sleep(SUPERVISED)).await;
+        sleep(SUPERVISOR_DELAY).await;
+        let stalled = std::mem::take(&mut *world.stalled.lock().unwrap());
+        for name in stalled {
+            restart(&world, &name, sleep(SUPERVISOR_DELAY)).await;
         }
     }
 }
 
 /// Kills a running daemon, awaits `dead`, and starts the daemon again.
-pub async fn restart(world: &Arc<World>, name: &NodeName, dead: impl Future<Output = ()>) {
+pub async fn restart(world: &Arc<ChaosCluster>, name: &NodeName, dead: impl Future<Output = ()>) {
     let taken = {
-        let mut seats = world.seats.lock().unwrap();
+        let mut seats = world.members.lock().unwrap();
         let seat = seats.get_mut(name);
-        seat.and_then(|seat| Some((seat.place.clone(), seat.life.take()?)))
+        seat.and_then(|seat| Some((seat.host.clone(), seat.daemon.take()?)))
     };
     let Some((place, life)) = taken else { return };
     life.kill().await;
     dead.await;
     let life = Life::begin(place, world.clone()).await;
-    let mut seats = world.seats.lock().unwrap();
+    let mut seats = world.members.lock().unwrap();
     if let Some(seat) = seats.get_mut(name) {
-        seat.life = Some(life);
+        seat.daemon = Some(life);
     }
 }

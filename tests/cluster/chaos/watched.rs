@@ -16,48 +16,48 @@ use aegis_updates_host::boot::now_ms;
 use aegis_updates_raft::application::{
     Application, Applied, Column, EntryContext, RestoreError, Row, StoredRow,
 };
-use aegis_updates_server::control::machine::{Machine, Published};
-use aegis_updates_testbed::rules::standing::Standing;
+use aegis_updates_server::control::machine::{PublishedState, StateMachine};
+use aegis_updates_testbed::rules::standing::JournalState;
 use aegis_updates_testbed::rules::{self, ended, i08, i14};
 
-use super::checks::quorum::Silences;
+use super::checks::quorum::CommitGaps;
 use super::fleet::Fleet;
 use super::history::History;
-use super::met::Met;
+use super::met::Coverage;
 
 /// A digest covers the whole state, so it is computed only once per this many entries.
 const DIGEST_EVERY: u64 = 4;
 
 /// One member's state machine, which reports every applied entry to the `LogChecker`.
-pub struct Watched {
-    pub inner: Machine,
-    pub published: Arc<Published>,
+pub struct CheckedMachine {
+    pub inner: StateMachine,
+    pub published: Arc<PublishedState>,
     pub me: MemberId,
-    pub watch: Arc<Watch>,
+    pub checker: Arc<LogChecker>,
     pub restored: bool,
 }
 
 /// Checks the entries that the members of one round apply, and collects violations.
-pub struct Watch {
-    known: Mutex<Known>,
+pub struct LogChecker {
+    known: Mutex<CheckerState>,
     fleet: Arc<Fleet>,
-    met: Arc<Met>,
+    coverage: Arc<Coverage>,
     /// The member, log index and time of every applied entry.
     trace: Mutex<Vec<(MemberId, u64, u64)>>,
 }
 
 #[derive(Default)]
-struct Known {
+struct CheckerState {
     digests: BTreeMap<u64, Digest>,
     newest: u64,
-    silences: Silences,
+    commit_gaps: CommitGaps,
     generations: BTreeMap<NodeName, Generation>,
     /// The state that the trace rules derive from the journal.
-    standing: Standing,
-    wrong: Vec<String>,
+    standing: JournalState,
+    violations: Vec<String>,
 }
 
-impl Application for Watched {
+impl Application for CheckedMachine {
     fn apply(&mut self, entry: &EntryContext, payload: &[u8]) -> Applied {
         let applied = self.inner.apply(entry, payload);
         let rows = applied.rows.iter();
@@ -66,7 +66,8 @@ impl Application for Watched {
             .filter_map(|row| serde_json::from_slice(row.value.as_deref()?).ok())
             .collect();
         let state = self.published.state();
-        self.watch.applied(self.me, entry.index, &state, &facts);
+        self.checker
+            .record_applied(self.me, entry.index, &state, &facts);
         applied
     }
 
@@ -81,34 +82,34 @@ impl Application for Watched {
     fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {
         self.inner.restore(rows)?;
         if std::mem::replace(&mut self.restored, true) {
-            self.watch.met.count("image");
+            self.checker.coverage.count("image");
         }
         let state = self.published.state();
-        self.watch.compare(self.me, &state);
+        self.checker.compare(self.me, &state);
         Ok(())
     }
 }
 
-impl Watch {
-    pub fn new(strategy: Strategy, fleet: Arc<Fleet>, met: Arc<Met>) -> Self {
-        let known = Known {
-            standing: Standing::new(strategy),
-            ..Known::default()
+impl LogChecker {
+    pub fn new(strategy: Strategy, fleet: Arc<Fleet>, coverage: Arc<Coverage>) -> Self {
+        let known = CheckerState {
+            standing: JournalState::new(strategy),
+            ..CheckerState::default()
         };
         Self {
             known: Mutex::new(known),
             fleet,
-            met,
+            coverage,
             trace: Mutex::default(),
         }
     }
 
-    pub fn wrong(&self, what: String) {
-        self.known.lock().unwrap().wrong.push(what);
+    pub fn report_violation(&self, what: String) {
+        self.known.lock().unwrap().violations.push(what);
     }
 
-    pub fn take_wrong(&self) -> Vec<String> {
-        std::mem::take(&mut self.known.lock().unwrap().wrong)
+    pub fn take_violations(&self) -> Vec<String> {
+        std::mem::take(&mut self.known.lock().unwrap().violations)
     }
 
     /// Returns a digest of the whole run: when each member applied each entry, the resulting
@@ -120,7 +121,7 @@ impl Watch {
         Digest::of(all.as_bytes())
     }
 
-    fn applied(&self, me: MemberId, index: u64, state: &State, facts: &[Record]) {
+    fn record_applied(&self, me: MemberId, index: u64, state: &State, facts: &[Record]) {
         self.trace.lock().unwrap().push((me, index, now_ms()));
         if index.is_multiple_of(DIGEST_EVERY) {
             self.compare(me, state);
@@ -130,53 +131,56 @@ impl Watch {
             return;
         }
         known.newest = index;
-        known.silences.commits(now_ms());
+        known.commit_gaps.record_commit(now_ms());
         for violation in check(state) {
-            known.wrong.push(format!("check at {index}: {violation:?}"));
+            known
+                .violations
+                .push(format!("check at {index}: {violation:?}"));
         }
         let generations = state
             .nodes
             .iter()
             .map(|(name, node)| (name, node.generation));
-        if let Err(detail) = i08::grow(&mut known.generations, generations) {
-            known.wrong.push(format!("I8: {detail}"));
+        if let Err(detail) = i08::check_generations_increase(&mut known.generations, generations) {
+            known.violations.push(format!("I8: {detail}"));
         }
         for record in facts {
             tracing::debug!(index, fact = ?record.fact, "written");
-            if let Some((which, detail)) = rules::broken(&known.standing, record.term, &record.fact)
+            if let Some((which, detail)) =
+                rules::first_violation(&known.standing, record.term, &record.fact)
             {
                 known
-                    .wrong
+                    .violations
                     .push(format!("{which}: {detail} (entry {index})"));
             }
-            known.standing.take(record.term, &record.fact);
-            self.judge(&mut known, state, &record.fact);
+            known.standing.apply(record.term, &record.fact);
+            self.check_fact(&mut known, state, &record.fact);
         }
     }
 
-    fn judge(&self, known: &mut Known, state: &State, fact: &Fact) {
+    fn check_fact(&self, known: &mut CheckerState, state: &State, fact: &Fact) {
         match fact {
             Fact::PlanStatus { plan, to, .. } => {
-                self.met.count(to);
+                self.coverage.count(to);
                 let plan = state.plans.get(plan);
-                if let Some(Err(detail)) = plan.map(|plan| ended::ended_truly(state, plan)) {
-                    known.wrong.push(format!("I10: {detail}"));
+                if let Some(Err(detail)) = plan.map(|plan| ended::check_plan_outcome(state, plan)) {
+                    known.violations.push(format!("I10: {detail}"));
                 }
             }
             Fact::QuorumLost { cause, .. } if cause.contains("voters") => {
                 let cluster = state.head.cluster.as_ref();
                 let grace = cluster.map_or(0, |known| known.settings.quorum_loss_grace_ms);
-                self.met.count("quorum_lost");
-                if let Err(detail) = known.silences.called_lost(grace) {
-                    known.wrong.push(format!("I22: {detail}: {cause}"));
+                self.coverage.count("quorum_lost");
+                if let Err(detail) = known.commit_gaps.check_quorum_loss(grace) {
+                    known.violations.push(format!("I22: {detail}: {cause}"));
                 }
             }
-            Fact::NodeRemoved { node } => self.fleet.with(|hosts| hosts.removed(node)),
-            Fact::Alarm { detail } => known.wrong.push(format!("alarm: {detail}")),
-            Fact::ActedIsolated { .. } => self.met.count("acted_alone"),
+            Fact::NodeRemoved { node } => self.fleet.with(|hosts| hosts.mark_removed(node)),
+            Fact::Alarm { detail } => known.violations.push(format!("alarm: {detail}")),
+            Fact::ActedIsolated { .. } => self.coverage.count("acted_alone"),
             Fact::ExternalChange { detail, .. } => {
                 known
-                    .wrong
+                    .violations
                     .push(format!("unexpected external change: {detail}"));
             }
             _ => {}
@@ -193,27 +197,27 @@ impl Watch {
         }
         let digest = match image::digest(state) {
             Ok(digest) => digest,
-            Err(error) => return self.wrong(format!("I14: member {member}: {error}")),
+            Err(error) => return self.report_violation(format!("I14: member {member}: {error}")),
         };
         let mut known = self.known.lock().unwrap();
         let first = *known.digests.entry(index).or_insert(digest);
         let place = usize::try_from(index).unwrap_or(usize::MAX);
-        if let Err(detail) = i14::judge(member, place, first, digest) {
-            known.wrong.push(format!("I14: {detail}"));
+        if let Err(detail) = i14::check_digests_match(member, place, first, digest) {
+            known.violations.push(format!("I14: {detail}"));
         }
     }
 }
 
 #[test]
-fn members_that_differ_and_generations_that_fall_are_caught() {
+fn detects_diverging_member_state() {
     let fleet = Arc::new(Fleet::new(Default::default(), Digest::of(b"old"), 1));
-    let watch = Watch::new(Strategy::default(), fleet, Arc::default());
+    let watch = LogChecker::new(Strategy::default(), fleet, Arc::default());
     let mut state = State::default();
     state.head.applied = 4;
     watch.compare(MemberId(1), &state);
     watch.compare(MemberId(2), &state);
-    assert_eq!(watch.take_wrong(), Vec::<String>::new());
+    assert_eq!(watch.take_violations(), Vec::<String>::new());
     state.head.next_plan = 9;
     watch.compare(MemberId(3), &state);
-    assert_eq!(watch.take_wrong().len(), 1);
+    assert_eq!(watch.take_violations().len(), 1);
 }

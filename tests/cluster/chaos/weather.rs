@@ -5,114 +5,116 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_raft::network::{Faults, Kind, Verdict};
+use aegis_updates_raft::network::{FaultAction, Faults, MessageKind};
 use aegis_updates_testbed::simulation::random::Random;
 
-use super::met::Met;
+use super::met::Coverage;
 use super::platform;
 
 /// The rate of each fault, as a percentage of all messages.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Rough {
+pub struct FaultRates {
     pub dropped: u64,
     pub delayed: u64,
-    pub doubled: u64,
+    pub duplicated: u64,
     pub reordered: u64,
 }
 
-pub struct Weather {
-    sky: Mutex<Sky>,
-    met: Arc<Met>,
+pub struct FaultyNetwork {
+    state: Mutex<NetworkState>,
+    coverage: Arc<Coverage>,
 }
 
-struct Sky {
+struct NetworkState {
     random: Random,
     /// The blocked directions, as `(from, to)` member IDs.
     cuts: BTreeSet<(u64, u64)>,
     /// Whether a blocked link refuses messages immediately instead of dropping them.
     refuses: bool,
-    rough: Rough,
+    rates: FaultRates,
 }
 
-impl Weather {
-    pub fn new(random: Random, met: Arc<Met>) -> Self {
-        let sky = Sky {
+impl FaultyNetwork {
+    pub fn new(random: Random, coverage: Arc<Coverage>) -> Self {
+        let state = NetworkState {
             random,
             cuts: BTreeSet::new(),
             refuses: false,
-            rough: Rough::default(),
+            rates: FaultRates::default(),
         };
         Self {
-            sky: Mutex::new(sky),
-            met,
+            state: Mutex::new(state),
+            coverage,
         }
     }
 
-    pub fn cut(&self, ways: BTreeSet<(u64, u64)>, refuses: bool) {
-        if !refuses && platform::cut(&ways) {
+    pub fn cut(&self, directions: BTreeSet<(u64, u64)>, refuses: bool) {
+        if !refuses && platform::cut(&directions) {
             return;
         }
-        let mut sky = self.sky.lock().unwrap();
-        sky.cuts.extend(ways);
-        sky.refuses = refuses;
+        let mut state = self.state.lock().unwrap();
+        state.cuts.extend(directions);
+        state.refuses = refuses;
     }
 
     pub fn heal(&self) {
         platform::heal();
-        self.sky.lock().unwrap().cuts.clear();
+        self.state.lock().unwrap().cuts.clear();
     }
 
-    pub fn blow(&self, rough: Rough) {
-        self.sky.lock().unwrap().rough = rough;
+    pub fn set_rates(&self, rates: FaultRates) {
+        self.state.lock().unwrap().rates = rates;
     }
 }
 
-impl Faults for Weather {
-    fn before(&self, from: u64, to: u64, kind: Kind) -> Verdict {
-        let mut sky = self.sky.lock().unwrap();
-        if sky.cuts.contains(&(from, to)) {
-            return if sky.refuses {
-                Verdict::Refuse
+impl Faults for FaultyNetwork {
+    fn before(&self, from: u64, to: u64, kind: MessageKind) -> FaultAction {
+        let mut state = self.state.lock().unwrap();
+        if state.cuts.contains(&(from, to)) {
+            return if state.refuses {
+                FaultAction::Refuse
             } else {
-                Verdict::Drop
+                FaultAction::Drop
             };
         }
-        let Rough {
+        let FaultRates {
             dropped,
             delayed,
-            doubled,
+            duplicated,
             reordered,
-        } = sky.rough;
-        let drawn = sky.random.between(0, 99);
-        let by = Duration::from_millis(sky.random.between(5, 400));
+        } = state.rates;
+        let drawn = state.random.between(0, 99);
+        let by = Duration::from_millis(state.random.between(5, 400));
         let (what, verdict) = match drawn {
-            _ if drawn < dropped => ("drop", Verdict::Drop),
-            _ if drawn < dropped + delayed => ("delay", Verdict::Delay(by)),
+            _ if drawn < dropped => ("drop", FaultAction::Drop),
+            _ if drawn < dropped + delayed => ("delay", FaultAction::Delay(by)),
             // TCP never duplicates data, and only Raft's own messages are safe to repeat.
-            _ if drawn < dropped + delayed + doubled && is_rafts(kind) => {
-                ("duplicate", Verdict::Twice(by))
+            _ if drawn < dropped + delayed + duplicated && is_raft_message(kind) => {
+                ("duplicate", FaultAction::Duplicate(by))
             }
-            _ if drawn < dropped + delayed + doubled + reordered && kind != Kind::Answer => {
-                ("reorder", Verdict::Late(by))
+            _ if drawn < dropped + delayed + duplicated + reordered
+                && kind != MessageKind::Response =>
+            {
+                ("reorder", FaultAction::Reorder(by))
             }
-            _ => return Verdict::Pass,
+            _ => return FaultAction::Pass,
         };
-        drop(sky);
-        self.met.count(what);
+        drop(state);
+        self.coverage.count(what);
         verdict
     }
 }
 
-const fn is_rafts(kind: Kind) -> bool {
+const fn is_raft_message(kind: MessageKind) -> bool {
     match kind {
-        Kind::Vote
-        | Kind::PreVote
-        | Kind::Append
-        | Kind::Heartbeat
-        | Kind::Image
-        | Kind::TransferLeader
-        | Kind::ReadIndex
-        | Kind::Report => true,
-        Kind::Product | Kind::Answer => false,
+        MessageKind::Vote
+        | MessageKind::PreVote
+        | MessageKind::Append
+        | MessageKind::Heartbeat
+        | MessageKind::Snapshot
+        | MessageKind::TransferLeader
+        | MessageKind::ReadIndex
+        | MessageKind::Report => true,
+        MessageKind::Application | MessageKind::Response => false,
     }
 }

@@ -14,48 +14,48 @@ use aegis_updates_server::control::member_service::MemberService;
 use aegis_updates_server::control::reconciler::Probe;
 use aegis_updates_server::control::service::Service;
 use aegis_updates_testbed::simulation::random::Random;
-use aegis_updates_testbed::simulation::world::host::{Behaviour, Release, Shelf};
+use aegis_updates_testbed::simulation::world::host::{Behaviour, Catalog, Release};
 use tokio::time::timeout;
 
-use super::daemon::Place;
+use super::daemon::MemberHost;
 use super::fleet::Fleet;
 use super::history::History;
 use super::member::Life;
-use super::met::Met;
-use super::setting::Setting;
-use super::watched::Watch;
-use super::weather::Weather;
+use super::met::Coverage;
+use super::setting::RoundConfig;
+use super::watched::LogChecker;
+use super::weather::FaultyNetwork;
 use crate::support::{CLUSTER, eventually, wall_now};
 
 /// Longer than any response takes from a member that is not frozen.
-pub const PATIENCE: Duration = Duration::from_secs(4);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-pub struct World {
-    pub setting: Setting,
-    pub weather: Arc<Weather>,
+pub struct ChaosCluster {
+    pub config: RoundConfig,
+    pub network: Arc<FaultyNetwork>,
     pub fleet: Arc<Fleet>,
-    pub watch: Arc<Watch>,
-    pub met: Arc<Met>,
+    pub checker: Arc<LogChecker>,
+    pub coverage: Arc<Coverage>,
     pub history: History,
-    pub seats: Mutex<BTreeMap<NodeName, Seat>>,
+    pub members: Mutex<BTreeMap<NodeName, MemberEntry>>,
     /// Daemons that exited because their disk stalled. `supervise` restarts them.
-    pub fallen: Mutex<Vec<NodeName>>,
+    pub stalled: Mutex<Vec<NodeName>>,
     random: Mutex<Random>,
     pub authority: Authority,
     numbers: AtomicU64,
 }
 
 /// A member's host and its daemon, which is `None` while it is dead.
-pub struct Seat {
-    pub place: Arc<Place>,
-    pub life: Option<Life>,
+pub struct MemberEntry {
+    pub host: Arc<MemberHost>,
+    pub daemon: Option<Life>,
     /// Whether a fault injector is currently killing or freezing the member.
-    pub in_trouble: bool,
+    pub has_fault: bool,
 }
 
-impl World {
+impl ChaosCluster {
     /// Forms the cluster and waits until every member is a voter.
-    pub async fn form(seed: u64, setting: Setting, met: Arc<Met>) -> Arc<Self> {
+    pub async fn form(seed: u64, setting: RoundConfig, coverage: Arc<Coverage>) -> Arc<Self> {
         let mut random = Random::new(seed);
         let old = Digest::of(b"1.0.0");
         let release = Release {
@@ -63,36 +63,36 @@ impl World {
                 version: "1.0.0".to_owned(),
                 digest: old,
             },
-            form: 0,
-            usual: Behaviour::Good,
-            on: BTreeMap::new(),
+            data_format: 0,
+            default_behaviour: Behaviour::Good,
+            overrides: BTreeMap::new(),
         };
         let allowed = setting.strategy.max_unavailable as usize;
-        let fleet = Arc::new(Fleet::new(Shelf::from([(old, release)]), old, allowed));
-        let watch = Watch::new(setting.strategy.clone(), fleet.clone(), met.clone());
+        let fleet = Arc::new(Fleet::new(Catalog::from([(old, release)]), old, allowed));
+        let watch = LogChecker::new(setting.strategy.clone(), fleet.clone(), coverage.clone());
         let world = Arc::new(Self {
-            weather: Arc::new(Weather::new(random.split(), met.clone())),
-            watch: Arc::new(watch),
+            network: Arc::new(FaultyNetwork::new(random.split(), coverage.clone())),
+            checker: Arc::new(watch),
             fleet,
-            met,
+            coverage,
             history: History::default(),
-            seats: Mutex::default(),
-            fallen: Mutex::default(),
+            members: Mutex::default(),
+            stalled: Mutex::default(),
             random: Mutex::new(random),
             authority: Authority::create(CLUSTER, wall_now()).unwrap(),
             numbers: AtomicU64::new(1),
-            setting,
+            config: setting,
         });
-        world.clone().found().await;
-        for _ in 1..world.setting.members {
+        world.clone().start_founder().await;
+        for _ in 1..world.config.members {
             world.clone().join().await;
         }
-        let members = world.setting.members;
+        let members = world.config.members;
         eventually("all vote", async || {
-            let seats = world.seats.lock().unwrap();
+            let seats = world.members.lock().unwrap();
             seats
                 .values()
-                .filter_map(|seat| seat.life.as_ref())
+                .filter_map(|seat| seat.daemon.as_ref())
                 .all(|life| {
                     let seen = life.member_service.consensus();
                     seen.voters.len() == members && !seen.changing
@@ -107,14 +107,14 @@ impl World {
     }
 
     /// Returns a number that is unique within the round.
-    pub fn number(&self) -> u64 {
+    pub fn next_number(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Picks a random member, preferring those whose daemon is running.
-    pub fn any(&self) -> NodeName {
-        let seats = self.seats.lock().unwrap();
-        let living = seats.iter().filter(|(_, seat)| seat.life.is_some());
+    pub fn pick_member(&self) -> NodeName {
+        let seats = self.members.lock().unwrap();
+        let living = seats.iter().filter(|(_, seat)| seat.daemon.is_some());
         let mut names: Vec<NodeName> = living.map(|(name, _)| name.clone()).collect();
         if names.is_empty() {
             names.extend(seats.keys().cloned());
@@ -129,50 +129,50 @@ impl World {
 
     /// Runs a request on a member's runtime, with a client's timeout. Returns `None` if the member
     /// is dead, dies or does not respond. The request may still take effect in that case.
-    pub async fn on<T: Send + 'static, F>(
+    pub async fn call<T: Send + 'static, F>(
         &self,
         name: &NodeName,
-        ask: impl FnOnce(Arc<MemberService>) -> F,
+        request: impl FnOnce(Arc<MemberService>) -> F,
     ) -> Option<T>
     where
         F: Future<Output = T> + Send + 'static,
     {
-        self.on_within(PATIENCE, name, ask).await
+        self.call_with_timeout(REQUEST_TIMEOUT, name, request).await
     }
 
-    pub async fn on_within<T: Send + 'static, F>(
+    pub async fn call_with_timeout<T: Send + 'static, F>(
         &self,
         within: Duration,
         name: &NodeName,
-        ask: impl FnOnce(Arc<MemberService>) -> F,
+        request: impl FnOnce(Arc<MemberService>) -> F,
     ) -> Option<T>
     where
         F: Future<Output = T> + Send + 'static,
     {
-        let asked = {
-            let seats = self.seats.lock().unwrap();
-            let life = seats.get(name)?.life.as_ref()?;
-            life.handle().spawn(ask(life.member_service.clone()))
+        let task = {
+            let seats = self.members.lock().unwrap();
+            let life = seats.get(name)?.daemon.as_ref()?;
+            life.handle().spawn(request(life.member_service.clone()))
         };
-        timeout(within, asked).await.ok()?.ok()
+        timeout(within, task).await.ok()?.ok()
     }
 
     /// Returns the applied state of every running member.
     pub fn states(&self) -> Vec<(MemberId, Arc<State>)> {
-        let seats = self.seats.lock().unwrap();
+        let seats = self.members.lock().unwrap();
         let lives = seats.values().filter_map(|seat| {
-            let life = seat.life.as_ref()?;
-            Some((seat.place.id, life.published.state()))
+            let life = seat.daemon.as_ref()?;
+            Some((seat.host.id, life.published.state()))
         });
         lives.collect()
     }
 
     /// Formats each member's view of the Raft group for a failure message.
-    pub fn told(&self) -> String {
-        let seats = self.seats.lock().unwrap();
+    pub fn describe_members(&self) -> String {
+        let seats = self.members.lock().unwrap();
         let told = seats.values().filter_map(|seat| {
-            let view = seat.life.as_ref()?.member_service.replica().consensus();
-            Some(format!("{}: {view:?}", seat.place.id))
+            let view = seat.daemon.as_ref()?.member_service.replica().consensus();
+            Some(format!("{}: {view:?}", seat.host.id))
         });
         told.collect::<Vec<_>>().join("\n")
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aegis_updates_raft::platform::{memory, replayed};
-use aegis_updates_server::control::machine::Published;
+use aegis_updates_server::control::machine::PublishedState;
 use aegis_updates_server::control::member_service::MemberService;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -23,7 +23,7 @@ const POWER_CUTS: u64 = 50;
 /// One run of a daemon, from its start until it is killed.
 pub struct Life {
     pub member_service: Arc<MemberService>,
-    pub published: Arc<Published>,
+    pub published: Arc<PublishedState>,
     handle: Handle,
     address: IpAddr,
     disk: PathBuf,

@@ -25,7 +25,7 @@ use crate::chaos::setting::Setting;
 
 const SEEDS_DEFAULT: u64 = 20;
 /// A run with at least this many seeds must cover every kind of fault.
-const SEEDS_THAT_COVER: u64 = 500;
+const COVERAGE_SEEDS_MIN: u64 = 500;
 
 fn number(variable: &str, otherwise: u64) -> u64 {
     let given = std::env::var(variable).ok();
@@ -37,7 +37,7 @@ fn number(variable: &str, otherwise: u64) -> u64 {
 /// Returns a shorter round with fewer requests than in the chaos suite, so that more seeds can run.
 fn setting(seed: u64) -> Setting {
     Setting {
-        troubles_ms: 8_000,
+        fault_phase_ms: 8_000,
         clients: 3,
         pause_ms: (20, 150),
         ..Setting::draw(&mut Random::new(seed))
@@ -94,7 +94,7 @@ fn seeds() {
     let (violations, seconds) = (failed.len(), began.elapsed().as_secs());
     eprintln!("net replay: runs={count} violations={violations} seconds={seconds} {met}");
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
-    if count >= SEEDS_THAT_COVER {
+    if count >= COVERAGE_SEEDS_MIN {
         let lacking = met.lacking(count);
         assert!(
             lacking.is_empty(),

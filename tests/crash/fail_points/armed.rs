@@ -10,7 +10,7 @@ use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::cluster::{Cluster, Tools};
 use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::release::{digest_of, reference_node};
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::timings::Timings;
@@ -20,7 +20,7 @@ use serde_json::Value;
 /// daemon and CLI.
 const FILE: &str = "fail-point";
 /// The prefix of the error for a daemon that did not reach its fail point.
-pub const NOT_MET: &str = "it never came past";
+pub const NOT_REACHED: &str = "it never came past";
 
 /// Returns testbed settings that enable fail points, and that build Raft snapshots several times
 /// per roll.
@@ -32,20 +32,20 @@ pub fn tools() -> Tools {
         timings: Timings::DEMO,
         clock: Clock::start(),
         environment: vec![
-            variable(aegis_updates_fail_point::VARIABLE, FILE),
-            variable(aegis_updates_fail_point::IMAGE_EVERY, "15"),
+            variable(aegis_updates_fail_point::FAIL_POINT_ENV, FILE),
+            variable(aegis_updates_fail_point::RAFT_SNAPSHOT_EVERY_ENV, "15"),
         ],
     }
 }
 
 pub async fn cluster() -> Cluster {
-    let formed = Cluster::form(tools(), &Recipe::sound("1.0.0")).await;
+    let formed = Cluster::form(tools(), &Recipe::healthy("1.0.0")).await;
     formed.unwrap_or_else(|error| panic!("the cluster was not formed: {error}"))
 }
 
 /// Makes the host's next process that reaches `label` for the `nth` time kill itself there.
 pub fn arm(directory: &Path, label: &str, nth: u32) {
-    let _ = fs::remove_file(reached(directory));
+    let _ = fs::remove_file(reached_path(directory));
     // Write the file atomically, so that a daemon never reads a partial line.
     let aside = directory.join("fail-point.aside");
     fs::write(&aside, format!("{label} {nth}")).unwrap();
@@ -57,26 +57,26 @@ pub fn disarm(directory: &Path) {
 }
 
 /// Returns whether a process died at `label`.
-pub fn was_met(directory: &Path, label: &str) -> bool {
-    let text = fs::read_to_string(reached(directory)).unwrap_or_default();
+pub fn was_reached(directory: &Path, label: &str) -> bool {
+    let text = fs::read_to_string(reached_path(directory)).unwrap_or_default();
     text.split_whitespace().next() == Some(label)
 }
 
-fn reached(directory: &Path) -> PathBuf {
+fn reached_path(directory: &Path) -> PathBuf {
     directory.join(FILE).with_extension("reached")
 }
 
 /// Waits for the daemon to die at `label`. Returns an error if it keeps running or exits for
 /// another reason.
-pub async fn died(host: &mut Host, label: &str, patience: Duration) -> Result<(), String> {
-    let end = tokio::time::Instant::now() + patience;
+pub async fn wait_for_crash(host: &mut Host, label: &str, timeout: Duration) -> Result<(), String> {
+    let end = tokio::time::Instant::now() + timeout;
     let mut ended = None;
     while ended.is_none() && tokio::time::Instant::now() < end {
-        ended = host.ended();
+        ended = host.unexpected_exit();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let why = ended.ok_or_else(|| format!("{NOT_MET} {label}"))?;
-    if was_met(&host.directory, label) && why.contains("SIGKILL") {
+    let why = ended.ok_or_else(|| format!("{NOT_REACHED} {label}"))?;
+    if was_reached(&host.directory, label) && why.contains("SIGKILL") {
         return Ok(());
     }
     Err(format!("at {label}: {why}"))
@@ -84,7 +84,7 @@ pub async fn died(host: &mut Host, label: &str, patience: Duration) -> Result<()
 
 /// Checks that the installed file has one of the `allowed` digests and its original mode (I9).
 /// Returns the digest.
-pub fn installed(host: &Host, allowed: &[&str]) -> Result<String, String> {
+pub fn check_installed(host: &Host, allowed: &[&str]) -> Result<String, String> {
     let path = host.install_path();
     let digest = digest_of(&path);
     if !allowed.contains(&digest.as_str()) {
@@ -100,20 +100,20 @@ pub fn installed(host: &Host, allowed: &[&str]) -> Result<String, String> {
 
 /// Waits until all members report the same applied index and the same state (I14). A member does
 /// not read the two atomically, so only a lasting difference is a failure.
-pub async fn members_agree(cluster: &Cluster) {
-    let mut told = Vec::new();
-    wait_for(PATIENCE, "the members agree", async || {
+pub async fn wait_until_members_agree(cluster: &Cluster) {
+    let mut last_printed = Vec::new();
+    wait_for(WAIT_TIMEOUT, "the members agree", async || {
         let mut seen = Vec::new();
         for host in &cluster.hosts {
             let member = host.ports.api.address();
             let path = "/cluster?consistency=local";
-            let answer = cluster.api.at(&member, "GET", path, None, None).await;
-            seen.push(state_of(&answer.ok()?.body)?);
+            let response = cluster.api.request(&member, "GET", path, None, None).await;
+            seen.push(state_of(&response.ok()?.body)?);
         }
         let same = seen.iter().all(|state| *state == seen[0]);
-        if !same && seen != told {
+        if !same && seen != last_printed {
             println!("the members differ: {seen:?}");
-            told = seen;
+            last_printed = seen;
         }
         same.then_some(())
     })

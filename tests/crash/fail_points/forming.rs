@@ -6,93 +6,98 @@ use std::process::Output;
 
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::Tools;
-use aegis_updates_testbed::cluster::end::end_all_below;
+use aegis_updates_testbed::cluster::end::kill_processes_under;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::armed;
-use super::labels::{Scene, chosen};
+use super::labels::{Scenario, selected_labels};
 use crate::tally::Tally;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_dies_at_each_label_of_forming_and_joining() {
+async fn init_and_join_recover_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-form");
-    let of = |scene| matches!(scene, Scene::Init(_) | Scene::FirstServe | Scene::Join);
-    for (label, scene) in chosen(of) {
+    let of = |scene| {
+        matches!(
+            scene,
+            Scenario::Init(_) | Scenario::FirstServe | Scenario::Join
+        )
+    };
+    for (label, scene) in selected_labels(of) {
         let outcome = match scene {
-            Scene::Init(nth) => init(label, nth).await,
-            Scene::FirstServe => first_serve(label).await,
+            Scenario::Init(nth) => init(label, nth).await,
+            Scenario::FirstServe => first_serve(label).await,
             _ => join(label).await,
         };
         println!("{label:<24}{outcome:?}");
-        tally.ran(label, outcome);
+        tally.record(label, outcome);
     }
-    tally.end();
+    tally.finish();
 }
 
 async fn init(label: &str, nth: u32) -> Result<String, String> {
-    let mut site = Site::new().await;
+    let mut site = SingleHost::new().await;
     let directory = site.host.directory.clone();
     armed::arm(&directory, label, nth);
     let output = site.init().await;
-    if output.status.signal() != Some(9) || !armed::was_met(&directory, label) {
+    if output.status.signal() != Some(9) || !armed::was_reached(&directory, label) {
         return Err(format!("`cluster init` did not die there: {output:?}"));
     }
     let token = token(&site.init().await)?;
     site.serve();
-    site.forms(token).await;
+    site.wait_until_formed(token).await;
     Ok("formed".to_owned())
 }
 
 async fn first_serve(label: &str) -> Result<String, String> {
-    let mut site = Site::new().await;
+    let mut site = SingleHost::new().await;
     let directory = site.host.directory.clone();
     let token = token(&site.init().await)?;
     armed::arm(&directory, label, 1);
     site.serve();
-    armed::died(&mut site.host, label, PATIENCE).await?;
+    armed::wait_for_crash(&mut site.host, label, WAIT_TIMEOUT).await?;
     site.serve();
-    site.forms(token).await;
+    site.wait_until_formed(token).await;
     Ok("served".to_owned())
 }
 
 async fn join(label: &str) -> Result<String, String> {
-    let mut founder = Site::new().await;
+    let mut founder = SingleHost::new().await;
     let token = token(&founder.init().await)?;
     founder.serve();
-    let api = founder.forms(token).await;
+    let api = founder.wait_until_formed(token).await;
     let ticket = api
-        .post("/cluster/join-tokens", &json!({}), "ticket", PATIENCE)
+        .post("/cluster/join-tokens", &json!({}), "ticket", WAIT_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
-    let mut joiner = Site::named("n2").await;
+    let mut joiner = SingleHost::named("n2").await;
     let directory = joiner.host.directory.clone();
     let file = directory.join("join-token");
     std::fs::write(&file, ticket["secret"].as_str().unwrap()).unwrap();
     armed::arm(&directory, label, 1);
     let flag = ["--join-token-file", &file.to_string_lossy()].map(str::to_owned);
-    let output = joiner.cluster("join", &flag).await;
-    if output.status.signal() != Some(9) || !armed::was_met(&directory, label) {
+    let output = joiner.run_cluster_command("join", &flag).await;
+    if output.status.signal() != Some(9) || !armed::was_reached(&directory, label) {
         return Err(format!("`cluster join` did not die there: {output:?}"));
     }
-    let again = joiner.cluster("join", &flag).await;
-    let words = String::from_utf8_lossy(&again.stderr).into_owned();
-    if !again.status.success() && !words.contains("is already a member of cluster") {
-        return Err(format!("the second try: {words}"));
+    let again = joiner.run_cluster_command("join", &flag).await;
+    let stderr = String::from_utf8_lossy(&again.stderr).into_owned();
+    if !again.status.success() && !stderr.contains("is already a member of cluster") {
+        return Err(format!("the second try: {stderr}"));
     }
     joiner.serve();
     let member = joiner.host.ports.api.address();
-    wait_for(PATIENCE, "the joiner is a member", async || {
+    wait_for(WAIT_TIMEOUT, "the joiner is a member", async || {
         let path = "/cluster?consistency=local";
-        let answer = api.at(&member, "GET", path, None, None).await.ok()?;
-        answer.body["leader"].as_str().map(drop)
+        let response = api.request(&member, "GET", path, None, None).await.ok()?;
+        response.body["leader"].as_str().map(drop)
     })
     .await;
-    let nodes = api.get("/nodes", PATIENCE).await;
+    let nodes = api.get("/nodes", WAIT_TIMEOUT).await;
     let nodes = nodes.map_err(|error| error.to_string())?;
     let count = nodes["nodes"].as_array().map_or(0, Vec::len);
     match count {
@@ -111,13 +116,13 @@ fn token(output: &Output) -> Result<String, String> {
 }
 
 /// A single host. All of its processes are killed on drop.
-struct Site {
+struct SingleHost {
     tools: Tools,
     host: Host,
     root: TempDir,
 }
 
-impl Site {
+impl SingleHost {
     async fn new() -> Self {
         Self::named("n1").await
     }
@@ -128,19 +133,19 @@ impl Site {
         let host = Host::new(root.path(), name).unwrap();
         host.configure(&tools.timings, &[], "http://127.0.0.1:1/")
             .unwrap();
-        let recipe = Recipe::sound("1.0.0");
+        let recipe = Recipe::healthy("1.0.0");
         recipe
-            .mint(&tools.reference_node, &host.install_path())
+            .build(&tools.reference_node, &host.install_path())
             .await
             .unwrap();
         Self { tools, host, root }
     }
 
     async fn init(&self) -> Output {
-        self.cluster("init", &[]).await
+        self.run_cluster_command("init", &[]).await
     }
 
-    async fn cluster(&self, verb: &str, more: &[String]) -> Output {
+    async fn run_cluster_command(&self, verb: &str, more: &[String]) -> Output {
         let config = self.host.config_path();
         let config = config.to_string_lossy();
         let mut arguments = vec!["cluster", verb, "--config", &config, "-o", "json"];
@@ -154,11 +159,11 @@ impl Site {
     }
 
     /// Waits until the host leads a formed cluster, and returns an API client for it.
-    async fn forms(&self, token: String) -> Api {
+    async fn wait_until_formed(&self, token: String) -> Api {
         let members = vec![self.host.ports.api.address()];
         let api = Api { members, token };
-        wait_for(PATIENCE, "the cluster is formed", async || {
-            let cluster = api.get("/cluster", PATIENCE).await.ok()?;
+        wait_for(WAIT_TIMEOUT, "the cluster is formed", async || {
+            let cluster = api.get("/cluster", WAIT_TIMEOUT).await.ok()?;
             cluster["leader"].as_str().map(drop)
         })
         .await;
@@ -166,8 +171,8 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for SingleHost {
     fn drop(&mut self) {
-        end_all_below(self.root.path());
+        kill_processes_under(self.root.path());
     }
 }

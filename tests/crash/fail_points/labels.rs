@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// What must happen for a process to reach a fail point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scene {
+pub enum Scenario {
     /// An update of the host's own node. The daemon dies when it reaches the fail point for the nth
     /// time.
     Roll(u32),
@@ -26,9 +26,9 @@ pub enum Scene {
     Truncated,
 }
 
-use Scene::{Behind, FirstServe, Handoff, Init, Join, Restart, Roll, Truncated};
+use Scenario::{Behind, FirstServe, Handoff, Init, Join, Restart, Roll, Truncated};
 
-pub const LABELS: [(&str, Scene); 76] = [
+pub const LABELS: [(&str, Scenario); 76] = [
     ("vote.before", Handoff),
     ("vote.written", Handoff),
     ("vote.synced", Handoff),
@@ -108,7 +108,7 @@ pub const LABELS: [(&str, Scene); 76] = [
 ];
 
 /// The fail points that a normal run covers. `LABELS=all` adds the rest.
-const ALWAYS: [&str; 11] = [
+const DEFAULT_LABELS: [&str; 11] = [
     "log.append.written",
     "image.adopt.synced",
     "image.install.marked",
@@ -123,21 +123,23 @@ const ALWAYS: [&str; 11] = [
 ];
 
 /// Returns the fail points that `LABELS` selects and whose scenario matches the predicate.
-pub fn chosen(of: impl Fn(Scene) -> bool) -> Vec<(&'static str, Scene)> {
-    let asked = std::env::var("LABELS").unwrap_or_default();
-    let named: Vec<&str> = asked.split(',').map(str::trim).collect();
-    let wanted = |label: &str| match asked.as_str() {
-        "" => ALWAYS.contains(&label),
+pub fn selected_labels(
+    matches_scenario: impl Fn(Scenario) -> bool,
+) -> Vec<(&'static str, Scenario)> {
+    let selection = std::env::var("LABELS").unwrap_or_default();
+    let named: Vec<&str> = selection.split(',').map(str::trim).collect();
+    let wanted = |label: &str| match selection.as_str() {
+        "" => DEFAULT_LABELS.contains(&label),
         "all" => true,
         _ => named.contains(&label),
     };
     let all = LABELS.into_iter();
-    all.filter(|(label, scene)| of(*scene) && wanted(label))
+    all.filter(|(label, scenario)| matches_scenario(*scenario) && wanted(label))
         .collect()
 }
 
 #[test]
-fn every_label_is_in_the_source_once_and_every_one_of_the_source_is_listed() {
+fn label_list_matches_the_source() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found: BTreeMap<String, usize> = BTreeMap::new();
     for file in sources(&root.join("src")).chain(sources(&root.join("raft/src"))) {
@@ -153,7 +155,11 @@ fn every_label_is_in_the_source_once_and_every_one_of_the_source_is_listed() {
         .collect();
     assert_eq!(found, listed);
     assert!(LABELS.len() >= 40);
-    assert!(ALWAYS.iter().all(|label| listed.contains_key(*label)));
+    assert!(
+        DEFAULT_LABELS
+            .iter()
+            .all(|label| listed.contains_key(*label))
+    );
 }
 
 fn sources(directory: &Path) -> Box<dyn Iterator<Item = PathBuf>> {

@@ -9,89 +9,97 @@ use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::release::digest_of;
 
 use super::armed;
-use super::labels::{Scene, chosen};
+use super::labels::{Scenario, selected_labels};
 use crate::one_node::{self, host};
 use crate::tally::Tally;
 
 /// The time allowed from the crash to the end of the plan.
-const BOUND: Duration = Duration::from_secs(120);
+const PLAN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The number of cases to run on one cluster before forming a new one, because logs and saved
 /// binaries accumulate.
-const CELLS_MAX: usize = 25;
+const CASES_PER_CLUSTER: usize = 25;
 /// A probe process that exits before it is recorded skips its fail points, so the test retries.
 const TRIES_MAX: usize = 3;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_daemon_dies_at_each_label_of_a_roll() {
+async fn roll_recovers_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-roll");
-    let cells = chosen(|scene| matches!(scene, Scene::Roll(_) | Scene::Handoff | Scene::Restart));
-    for part in cells.chunks(CELLS_MAX) {
+    let cases = selected_labels(|scenario| {
+        matches!(
+            scenario,
+            Scenario::Roll(_) | Scenario::Handoff | Scenario::Restart
+        )
+    });
+    for part in cases.chunks(CASES_PER_CLUSTER) {
         sweep(part, &mut tally).await;
     }
-    tally.end();
+    tally.finish();
 }
 
-async fn sweep(cells: &[(&'static str, Scene)], tally: &mut Tally) {
+async fn sweep(cases: &[(&'static str, Scenario)], tally: &mut Tally) {
     let mut present = None;
     // Every attempt uses a higher version.
     let mut number = 0;
-    for (label, scene) in cells {
+    for (label, scenario) in cases {
         let mut outcome = Err(String::new());
         for _ in 0..TRIES_MAX {
             let mut cluster = match present.take() {
                 Some(cluster) => cluster,
                 None => armed::cluster().await,
             };
-            outcome = play(&mut cluster, label, *scene, number).await;
+            outcome = run_case(&mut cluster, label, *scenario, number).await;
             number += 1;
             println!("{label:<24}{outcome:?}");
             match &outcome {
                 Ok(_) => present = Some(cluster),
-                Err(why) if why.starts_with(armed::NOT_MET) => continue,
+                Err(why) if why.starts_with(armed::NOT_REACHED) => continue,
                 // After a violation, further results from this cluster would be meaningless.
                 Err(_) => println!("its directory: {}", cluster.keep().display()),
             }
             break;
         }
-        tally.ran(label, outcome);
+        tally.record(label, outcome);
     }
 }
 
 /// Updates one node with a crash at `label`, and returns the plan's final status.
-async fn play(
+async fn run_case(
     cluster: &mut Cluster,
     label: &str,
-    scene: Scene,
+    scenario: Scenario,
     number: usize,
 ) -> Result<String, String> {
     let observer = stage::observe(cluster).await;
-    let (rolled, dying) = who(cluster, scene, number).await;
+    let (rolled, dying) = choose_nodes(cluster, scenario, number).await;
     let version = format!("1.0.{}", number + 1);
-    let published = cluster.publish(&Recipe::sound(&version), &version).await;
+    let published = cluster.publish(&Recipe::healthy(&version), &version).await;
     let (release, url) = published.map_err(|error| error.to_string())?;
     let old = digest_of(&host(cluster, &rolled).install_path());
     let mut journal = Journal::new(cluster.api.clone());
-    journal.read_on().await.map_err(|error| error.to_string())?;
+    journal
+        .fetch_new()
+        .await
+        .map_err(|error| error.to_string())?;
     let begin = journal.records.len();
     let directory = host(cluster, &dying).directory.clone();
-    let nth = match scene {
-        Scene::Roll(nth) => nth,
+    let nth = match scenario {
+        Scenario::Roll(nth) => nth,
         _ => 1,
     };
     armed::arm(&directory, label, nth);
-    if scene == Scene::Restart {
+    if scenario == Scenario::Restart {
         cluster.host_mut(&dying).unwrap().kill().await.unwrap();
         cluster.start_daemon(&dying).unwrap();
     }
-    let plan = one_node::start(cluster, &release, &url, &rolled).await;
-    armed::died(cluster.host_mut(&dying).unwrap(), label, PATIENCE).await?;
+    let plan = one_node::start_plan(cluster, &release, &url, &rolled).await;
+    armed::wait_for_crash(cluster.host_mut(&dying).unwrap(), label, WAIT_TIMEOUT).await?;
     let both = [old.as_str(), release.sha256.as_str()];
-    armed::installed(host(cluster, &rolled), &both)?;
+    armed::check_installed(host(cluster, &rolled), &both)?;
     cluster.start_daemon(&dying).unwrap();
     let ends = |fact: &Fact| match fact {
         Fact::PlanStatus { plan: of, to, .. } if *of == plan => {
@@ -99,8 +107,9 @@ async fn play(
         }
         _ => false,
     };
-    let ended = stage::until(&mut journal, begin, BOUND, ends).await;
-    let ended = ended.map_err(|last| format!("I11: no end within {BOUND:?}; last: {last}"))?;
+    let ended = stage::wait_for_fact(&mut journal, begin, PLAN_TIMEOUT, ends).await;
+    let ended =
+        ended.map_err(|last| format!("I11: no end within {PLAN_TIMEOUT:?}; last: {last}"))?;
     let Fact::PlanStatus { to, detail, .. } = ended.fact else {
         return Err("another fact".to_owned());
     };
@@ -108,16 +117,16 @@ async fn play(
     if to != "Completed" {
         return Err(format!("ended {to}: {detail:?}"));
     }
-    armed::installed(host(cluster, &rolled), &[&release.sha256])?;
-    stage::all_healthy(cluster, &observer).await;
-    judge(&observer, &both, &rolled)?;
-    armed::members_agree(cluster).await;
+    armed::check_installed(host(cluster, &rolled), &[&release.sha256])?;
+    stage::wait_all_healthy(cluster, &observer).await;
+    check_binaries(&observer, &both, &rolled)?;
+    armed::wait_until_members_agree(cluster).await;
     Ok(to)
 }
 
 /// Checks that every database process of the updated node ran the old or the new binary (I5).
-fn judge(observer: &Observer, allowed: &[&str], rolled: &str) -> Result<(), String> {
-    let record = observer.record();
+fn check_binaries(observer: &Observer, allowed: &[&str], rolled: &str) -> Result<(), String> {
+    let record = observer.observations();
     let unknown = record.processes.iter().find(|process| {
         let digest = process.digest.as_deref();
         process.database == rolled && digest.is_some_and(|digest| !allowed.contains(&digest))
@@ -130,12 +139,12 @@ fn judge(observer: &Observer, allowed: &[&str], rolled: &str) -> Result<(), Stri
 
 /// Returns the node to update and the node whose daemon crashes. Cases alternate between a follower
 /// and the leader.
-async fn who(cluster: &Cluster, scene: Scene, number: usize) -> (String, String) {
+async fn choose_nodes(cluster: &Cluster, scenario: Scenario, number: usize) -> (String, String) {
     let leader = one_node::leader(cluster).await;
     let names = cluster.names();
     let follower = names.into_iter().find(|name| *name != leader).unwrap();
-    match scene {
-        Scene::Handoff => (leader, follower),
+    match scenario {
+        Scenario::Handoff => (leader, follower),
         _ if number.is_multiple_of(2) => (follower.clone(), follower),
         _ => (leader.clone(), leader),
     }

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
 
 use super::armed;
-use super::labels::{Scene, chosen};
+use super::labels::{Scenario, selected_labels};
 use crate::tally::Tally;
 
 /// The test retries, because the leader's last entry may have reached another member, leaving
@@ -17,29 +17,29 @@ use crate::tally::Tally;
 const TRIES: usize = 5;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deposed_leader_dies_at_each_label_of_forgetting() {
+async fn log_truncation_recovers_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-truncate");
-    let labels = chosen(|scene| scene == Scene::Truncated);
+    let labels = selected_labels(|scene| scene == Scenario::Truncated);
     if labels.is_empty() {
-        return tally.end();
+        return tally.finish();
     }
     let mut cluster = armed::cluster().await;
     for (label, _) in labels {
         let mut outcome = Err("never tried".to_owned());
         for number in 0..TRIES {
-            outcome = play(&mut cluster, label, number).await;
+            outcome = run_case(&mut cluster, label, number).await;
             if outcome.is_ok() {
                 break;
             }
         }
         println!("{label:<24}{outcome:?}");
-        tally.ran(label, outcome.map(|()| "died".to_owned()));
+        tally.record(label, outcome.map(|()| "died".to_owned()));
     }
-    tally.end();
+    tally.finish();
 }
 
-async fn play(cluster: &mut Cluster, label: &str, number: usize) -> Result<(), String> {
-    let leader = wait_for(PATIENCE, "a leader is elected", async || {
+async fn run_case(cluster: &mut Cluster, label: &str, number: usize) -> Result<(), String> {
+    let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
         cluster.leader().await.ok()
     })
     .await;
@@ -57,15 +57,15 @@ async fn play(cluster: &mut Cluster, label: &str, number: usize) -> Result<(), S
     let lost = tokio::spawn(async move {
         // This request needs no linearizable read, which would fail without a quorum.
         let body = json!({ "role": "viewer" });
-        api.at(&member, "POST", "/tokens", Some(&body), Some(&key))
+        api.request(&member, "POST", "/tokens", Some(&body), Some(&key))
             .await
     });
     // No other member can acknowledge the write, so it times out or reports an unknown outcome.
-    let answer = tokio::time::timeout(Duration::from_secs(1), lost).await;
-    if let Ok(Ok(Ok(answer))) = answer {
+    let response = tokio::time::timeout(Duration::from_secs(1), lost).await;
+    if let Ok(Ok(Ok(response))) = response {
         assert!(
-            !answer.status.is_success(),
-            "I22: acknowledged without a quorum: {answer:?}"
+            !response.status.is_success(),
+            "I22: acknowledged without a quorum: {response:?}"
         );
     }
     cluster.host_mut(&leader).unwrap().kill().await.unwrap();
@@ -74,17 +74,17 @@ async fn play(cluster: &mut Cluster, label: &str, number: usize) -> Result<(), S
     }
     let key = format!("kept-{label}-{number}");
     let body = json!({ "role": "viewer" });
-    let kept = cluster.api.post("/tokens", &body, &key, PATIENCE).await;
+    let kept = cluster.api.post("/tokens", &body, &key, WAIT_TIMEOUT).await;
     kept.map_err(|error| error.to_string())?;
     let directory = cluster.host(&leader).unwrap().directory.clone();
     armed::arm(&directory, label, 1);
     cluster.start_daemon(&leader).unwrap();
     let host = cluster.host_mut(&leader).unwrap();
-    let died = armed::died(host, label, Duration::from_secs(15)).await;
+    let died = armed::wait_for_crash(host, label, Duration::from_secs(15)).await;
     armed::disarm(&directory);
     if died.is_ok() {
         cluster.start_daemon(&leader).unwrap();
     }
-    armed::members_agree(cluster).await;
+    armed::wait_until_members_agree(cluster).await;
     died
 }

@@ -7,10 +7,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::cluster::end::{end_all_below, processes_below};
+use aegis_updates_testbed::cluster::end::{kill_processes_under, processes_under};
 use aegis_updates_testbed::support::wait::wait_until;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The size of the sparse image. Each roll leaves two binaries behind, and a run may have a hundred
 /// rolls.
 const BYTES: u64 = 8 << 30;
@@ -26,7 +26,7 @@ pub struct Disks {
 }
 
 /// Returns whether power cuts can be simulated here, and prints `skipped:` if not.
-pub fn can_be_cut() -> bool {
+pub fn can_cut_power() -> bool {
     let root = rustix::process::geteuid().is_root();
     let tool = |name: &str| {
         let found = Command::new(name).arg("--version").output();
@@ -44,7 +44,7 @@ pub fn can_be_cut() -> bool {
 
 impl Disks {
     /// Moves each host's directory onto its own disk. The cluster's processes must have exited.
-    pub fn under(cluster: &Cluster) -> Self {
+    pub fn mount_under(cluster: &Cluster) -> Self {
         let mut disks = Self {
             mounted: Vec::new(),
         };
@@ -53,14 +53,14 @@ impl Disks {
             let image = root.join(format!("{}.disk", host.name));
             let aside = root.join(format!("{}.before", host.name));
             fs::File::create(&image).unwrap().set_len(BYTES).unwrap();
-            run("mkfs.ext4", &["-q", "-F", text(&image)]);
+            run("mkfs.ext4", &["-q", "-F", path_str(&image)]);
             fs::rename(&host.directory, &aside).unwrap();
             fs::create_dir(&host.directory).unwrap();
             disks.mounted.push((image, host.directory.clone()));
             disks.mount(&host.directory);
             let from = aside.join(".");
-            run("cp", &["-a", text(&from), text(&host.directory)]);
-            run("sync", &["-f", text(&host.directory)]);
+            run("cp", &["-a", path_str(&from), path_str(&host.directory)]);
+            run("sync", &["-f", path_str(&host.directory)]);
         }
         disks
     }
@@ -69,15 +69,17 @@ impl Disks {
     pub async fn cut(&self, hosts: &[PathBuf]) {
         for directory in hosts {
             assert!(self.mounted.iter().any(|(_, at)| at == directory));
-            run("python3", &["-c", SHUTDOWN, text(directory)]);
+            run("python3", &["-c", SHUTDOWN, path_str(directory)]);
         }
         for directory in hosts {
-            end_all_below(directory);
-            wait_until(PATIENCE, "the host's processes have ended", async || {
-                processes_below(directory).is_empty()
-            })
+            kill_processes_under(directory);
+            wait_until(
+                UNMOUNT_TIMEOUT,
+                "the host's processes have ended",
+                async || processes_under(directory).is_empty(),
+            )
             .await;
-            wait_until(PATIENCE, "the disk is unmounted", async || {
+            wait_until(UNMOUNT_TIMEOUT, "the disk is unmounted", async || {
                 let output = Command::new("umount").arg(directory).output();
                 output.unwrap().status.success()
             })
@@ -89,14 +91,17 @@ impl Disks {
     fn mount(&self, directory: &Path) {
         let found = self.mounted.iter().find(|(_, at)| at == directory);
         let (image, _) = found.unwrap();
-        run("mount", &["-o", "loop", text(image), text(directory)]);
+        run(
+            "mount",
+            &["-o", "loop", path_str(image), path_str(directory)],
+        );
     }
 }
 
 impl Drop for Disks {
     fn drop(&mut self) {
         for (_, directory) in &self.mounted {
-            end_all_below(directory);
+            kill_processes_under(directory);
             // Unmounting also frees the loop device. It is lazy, so that a panic leaves nothing
             // mounted.
             let _ = Command::new("umount").arg("-l").arg(directory).output();
@@ -104,7 +109,7 @@ impl Drop for Disks {
     }
 }
 
-pub fn text(path: &Path) -> &str {
+pub fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 

@@ -14,7 +14,7 @@ use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::{Journal, Record};
 use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::release::digest_of;
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::{acts, stage};
@@ -23,53 +23,53 @@ use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use self::disks::{Disks, can_be_cut};
+use self::disks::{Disks, can_cut_power};
 use crate::one_node::{host, leader};
 use crate::tally::Tally;
 
 /// The time allowed from the cut to the end of the plan. It covers three nodes and a database that
 /// waits for its peers.
-const BOUND: Duration = Duration::from_secs(180);
+const PLAN_TIMEOUT: Duration = Duration::from_secs(180);
 /// The maximum delay before the cut. A roll of three nodes is still in progress within this time.
-const MOMENT_MAX_MS: u64 = 12_000;
-const ENDS: [&str; 5] = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
+const CUT_DELAY_MAX_MS: u64 = 12_000;
+const END_STATUSES: [&str; 5] = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "power cuts: minutes, and loop devices; run on demand with CUTS=n SEED=n"]
-async fn what_was_acknowledged_survives_power_cuts() {
-    if !can_be_cut() {
+async fn acknowledged_writes_survive_power_cuts() {
+    if !can_cut_power() {
         return;
     }
     let number = |name: &str, default: u64| {
-        let said = std::env::var(name).ok();
-        said.and_then(|text| text.parse().ok()).unwrap_or(default)
+        let value = std::env::var(name).ok();
+        value.and_then(|text| text.parse().ok()).unwrap_or(default)
     };
     let (cuts, seed) = (number("CUTS", 10), number("SEED", 1));
     println!("CUTS={cuts} SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut tally = Tally::new("power-cuts");
     let mut cluster = stage::cluster().await;
-    aegis_updates_testbed::cluster::end::end_all_below(cluster.directory());
-    let disks = Disks::under(&cluster);
+    aegis_updates_testbed::cluster::end::kill_processes_under(cluster.directory());
+    let disks = Disks::mount_under(&cluster);
     for name in cluster.names() {
         cluster.start_daemon(&name).unwrap();
     }
     for cut in 0..cuts {
         let all = cut % 5 == 4;
-        let outcome = play(&mut cluster, &disks, &mut random, cut, all).await;
+        let outcome = run_case(&mut cluster, &disks, &mut random, cut, all).await;
         println!("cut {cut} all={all}: {outcome:?}");
         let bad = outcome.is_err();
-        tally.ran(if all { "all" } else { "one" }, outcome);
+        tally.record(if all { "all" } else { "one" }, outcome);
         if bad {
             break;
         }
     }
     drop(disks);
     println!("at least: one={} all={}", cuts - cuts / 5, cuts / 5);
-    tally.end();
+    tally.finish();
 }
 
-async fn play(
+async fn run_case(
     cluster: &mut Cluster,
     disks: &Disks,
     random: &mut StdRng,
@@ -79,20 +79,26 @@ async fn play(
     let observer = stage::observe(cluster).await;
     let old: Vec<String> = installed(cluster);
     let version = format!("1.0.{}", cut + 1);
-    let published = cluster.publish(&Recipe::sound(&version), &version).await;
+    let published = cluster.publish(&Recipe::healthy(&version), &version).await;
     let (release, url) = published.map_err(|error| error.to_string())?;
     let mut journal = Journal::new(cluster.api.clone());
-    journal.read_on().await.map_err(|error| error.to_string())?;
+    journal
+        .fetch_new()
+        .await
+        .map_err(|error| error.to_string())?;
     let begin = journal.records.len();
-    let mut body = acts::body(cluster, &release, &url, OnNodeFailure::RollbackNode);
+    let mut body = acts::plan_body(cluster, &release, &url, OnNodeFailure::RollbackNode);
     body["strategy"]["rollback_notice"] = json!("2s");
     leader(cluster).await;
-    let plan = cluster.api.begin_plan(&body, &version).await;
+    let plan = cluster.api.start_plan(&body, &version).await;
     let plan = plan.map_err(|error| error.to_string())?.to_string();
-    sleep(Duration::from_millis(random.random_range(0..MOMENT_MAX_MS))).await;
+    sleep(Duration::from_millis(
+        random.random_range(0..CUT_DELAY_MAX_MS),
+    ))
+    .await;
 
     let names = cluster.names();
-    let struck: Vec<String> = if all {
+    let victims: Vec<String> = if all {
         names
     } else {
         vec![names[random.random_range(0..names.len())].clone()]
@@ -100,12 +106,15 @@ async fn play(
     // This write is acknowledged just before the cut and must survive it.
     let key = format!("acknowledged-{cut}");
     let path = "/cluster/join-tokens";
-    let token = cluster.api.post(path, &json!({}), &key, PATIENCE).await;
+    let token = cluster.api.post(path, &json!({}), &key, WAIT_TIMEOUT).await;
     let token = token.map_err(|error| error.to_string())?;
-    journal.read_on().await.map_err(|error| error.to_string())?;
+    journal
+        .fetch_new()
+        .await
+        .map_err(|error| error.to_string())?;
     let before = journal.records.clone();
     let terms = terms(cluster).await;
-    let directories: Vec<PathBuf> = struck
+    let directories: Vec<PathBuf> = victims
         .iter()
         .map(|name| host(cluster, name).directory.clone())
         .collect();
@@ -118,23 +127,27 @@ async fn play(
             ));
         }
     }
-    for name in &struck {
+    for name in &victims {
         // The process has exited, so this only clears the testbed's handle.
         let _ = cluster.host_mut(name).unwrap().kill().await;
         cluster.start_daemon(name).unwrap();
     }
-    survived(cluster, &before, &plan, &key, &token).await?;
-    not_back(cluster, &terms).await?;
-    let ends = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: of, to, .. } if of.to_string() == plan && ENDS.contains(&to.as_str()));
-    let ended = stage::until(&mut journal, begin, BOUND, ends).await;
-    let ended = ended.map_err(|last| format!("I11: no end within {BOUND:?}; last: {last}"))?;
+    check_writes_survived(cluster, &before, &plan, &key, &token).await?;
+    check_terms_not_regressed(cluster, &terms).await?;
+    let ends = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: of, to, .. } if of.to_string() == plan && END_STATUSES.contains(&to.as_str()));
+    let ended = stage::wait_for_fact(&mut journal, begin, PLAN_TIMEOUT, ends).await;
+    let ended =
+        ended.map_err(|last| format!("I11: no end within {PLAN_TIMEOUT:?}; last: {last}"))?;
     let Fact::PlanStatus { to, .. } = ended.fact else {
         return Err("another fact".to_owned());
     };
-    stage::all_healthy(cluster, &observer).await;
+    stage::wait_all_healthy(cluster, &observer).await;
     if to == "Paused" {
         let (path, key) = (format!("/plans/{plan}/cancel"), format!("cancel-{cut}"));
-        let cancelled = cluster.api.post(&path, &json!({}), &key, PATIENCE).await;
+        let cancelled = cluster
+            .api
+            .post(&path, &json!({}), &key, WAIT_TIMEOUT)
+            .await;
         cancelled.map_err(|error| error.to_string())?;
     }
     Ok(to)
@@ -147,7 +160,7 @@ fn installed(cluster: &Cluster) -> Vec<String> {
 
 /// Checks that the plan, every journal fact read before the cut, and the response stored for `key`
 /// still exist (I12).
-async fn survived(
+async fn check_writes_survived(
     cluster: &Cluster,
     before: &[Record],
     plan: &str,
@@ -156,22 +169,22 @@ async fn survived(
 ) -> Result<(), String> {
     leader(cluster).await;
     let path = format!("/plans/{plan}");
-    let found = cluster.api.get(&path, PATIENCE).await;
+    let found = cluster.api.get(&path, WAIT_TIMEOUT).await;
     found.map_err(|error| format!("I12: the plan is gone: {error}"))?;
     let mut journal = Journal::new(cluster.api.clone());
-    wait_for(PATIENCE, "the journal is read", async || {
-        journal.read_on().await.ok()?;
+    wait_for(WAIT_TIMEOUT, "the journal is read", async || {
+        journal.fetch_new().await.ok()?;
         (journal.records.len() >= before.len()).then_some(())
     })
     .await;
     for (was, is) in before.iter().zip(&journal.records) {
-        if (was.place, &was.fact) != (is.place, &is.fact) {
+        if (was.position, &was.fact) != (is.position, &is.fact) {
             return Err(format!("I12: {was:?} has become {is:?}"));
         }
     }
     let again = cluster
         .api
-        .post("/cluster/join-tokens", &json!({}), key, PATIENCE)
+        .post("/cluster/join-tokens", &json!({}), key, WAIT_TIMEOUT)
         .await;
     let again = again.map_err(|error| error.to_string())?;
     if again["id"] == token["id"] {
@@ -186,11 +199,11 @@ async fn terms(cluster: &Cluster) -> Vec<u64> {
     for host in &cluster.hosts {
         let member = host.ports.api.address();
         let path = "/cluster?consistency=local";
-        let answer = cluster.api.at(&member, "GET", path, None, None).await;
+        let response = cluster.api.request(&member, "GET", path, None, None).await;
         terms.push(
-            answer
+            response
                 .ok()
-                .and_then(|answer| answer.body["term"].as_u64())
+                .and_then(|response| response.body["term"].as_u64())
                 .unwrap_or(0),
         );
     }
@@ -198,8 +211,8 @@ async fn terms(cluster: &Cluster) -> Vec<u64> {
 }
 
 /// Checks the externally visible part of I15: no member's term is lower than before the cut.
-async fn not_back(cluster: &Cluster, before: &[u64]) -> Result<(), String> {
-    let after = wait_for(PATIENCE, "every member answers", async || {
+async fn check_terms_not_regressed(cluster: &Cluster, before: &[u64]) -> Result<(), String> {
+    let after = wait_for(WAIT_TIMEOUT, "every member answers", async || {
         let terms = terms(cluster).await;
         terms.iter().all(|term| *term > 0).then_some(terms)
     })

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
-use aegis_updates_testbed::wire::{self, Link};
+use aegis_updates_testbed::wire::{self, Connection};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};
@@ -18,18 +18,18 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-const OF_EACH_NODE: usize = 7;
-pub const CLIENTS: usize = 3 * OF_EACH_NODE;
-const LAP: Duration = Duration::from_millis(50);
+const CLIENTS_PER_NODE: usize = 7;
+pub const CLIENTS: usize = 3 * CLIENTS_PER_NODE;
+const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One response that a client received.
 #[derive(Debug, Clone, Default)]
-pub struct Note {
+pub struct ResponseRecord {
     pub client: usize,
     pub node: String,
     pub session: String,
-    pub asked_us: u64,
-    pub answered_us: u64,
+    pub sent_us: u64,
+    pub received_us: u64,
     /// Whether the request read the session, which a client does first on a new connection.
     pub read: bool,
     /// The version that served the request, or `None` if the request was rejected.
@@ -41,55 +41,55 @@ pub struct Note {
 
 /// The running clients. Dropping this stops them.
 pub struct Clients {
-    notes: Arc<Mutex<Vec<Note>>>,
+    responses: Arc<Mutex<Vec<ResponseRecord>>>,
     clock: Clock,
     _tasks: JoinSet<()>,
 }
 
 impl Clients {
     pub fn start(cluster: &Cluster) -> Self {
-        let (notes, clock) = (Arc::default(), cluster.tools.clock);
+        let (responses, clock) = (Arc::default(), cluster.tools.clock);
         let mut tasks = JoinSet::new();
         for number in 0..CLIENTS {
-            let host = &cluster.hosts[number / OF_EACH_NODE];
+            let host = &cluster.hosts[number / CLIENTS_PER_NODE];
             let client = Client {
                 number,
                 node: host.name.clone(),
                 database: host.ports.database.address(),
                 probe: host.ports.probes.address(),
                 clock,
-                notes: Arc::clone(&notes),
+                responses: Arc::clone(&responses),
                 session: None,
                 requests: 0,
             };
             tasks.spawn(client.run());
         }
         Self {
-            notes,
+            responses,
             clock,
             _tasks: tasks,
         }
     }
 
-    pub fn notes(&self) -> Vec<Note> {
-        self.notes.lock().unwrap().clone()
+    pub fn responses(&self) -> Vec<ResponseRecord> {
+        self.responses.lock().unwrap().clone()
     }
 
     /// Waits until `version` has served a new write from every client of these nodes.
-    pub async fn are_served(&self, nodes: &[&str], version: &str) {
+    pub async fn wait_until_served(&self, nodes: &[&str], version: &str) {
         let now_us = self.clock.now_us();
         wait_until(
-            PATIENCE,
+            WAIT_TIMEOUT,
             &format!("{version} serves {nodes:?}"),
             async || {
-                let notes = self.notes.lock().unwrap();
-                let served: std::collections::BTreeSet<usize> = (notes.iter().rev())
-                    .take_while(|note| note.answered_us >= now_us)
-                    .filter(|note| !note.read && note.version.as_deref() == Some(version))
-                    .filter(|note| nodes.contains(&note.node.as_str()))
-                    .map(|note| note.client)
+                let responses = self.responses.lock().unwrap();
+                let served: std::collections::BTreeSet<usize> = (responses.iter().rev())
+                    .take_while(|entry| entry.received_us >= now_us)
+                    .filter(|entry| !entry.read && entry.version.as_deref() == Some(version))
+                    .filter(|entry| nodes.contains(&entry.node.as_str()))
+                    .map(|entry| entry.client)
                     .collect();
-                served.len() == nodes.len() * OF_EACH_NODE
+                served.len() == nodes.len() * CLIENTS_PER_NODE
             },
         )
         .await;
@@ -102,7 +102,7 @@ struct Client {
     database: String,
     probe: String,
     clock: Clock,
-    notes: Arc<Mutex<Vec<Note>>>,
+    responses: Arc<Mutex<Vec<ResponseRecord>>>,
     session: Option<String>,
     /// The request count. It is also the value written, so that every write is distinct.
     requests: u64,
@@ -111,23 +111,23 @@ struct Client {
 impl Client {
     async fn run(mut self) {
         loop {
-            let ready = wire::get(&self.probe, "/ready", PATIENCE).await;
+            let ready = wire::get(&self.probe, "/ready", WAIT_TIMEOUT).await;
             if matches!(ready, Ok((StatusCode::OK, _)))
-                && let Ok(mut link) = Link::connect(&self.database, PATIENCE).await
+                && let Ok(mut link) = Connection::connect(&self.database, WAIT_TIMEOUT).await
             {
                 let mut is_new = true;
-                while self.ask(&mut link, is_new).await.is_some() {
+                while self.send_next(&mut link, is_new).await.is_some() {
                     is_new = false;
-                    sleep(LAP).await;
+                    sleep(REQUEST_INTERVAL).await;
                 }
             }
-            sleep(2 * LAP).await;
+            sleep(2 * REQUEST_INTERVAL).await;
         }
     }
 
     /// Sends the next request and records the response. Returns `None` if the connection has
     /// closed.
-    async fn ask(&mut self, link: &mut Link, is_new: bool) -> Option<()> {
+    async fn send_next(&mut self, link: &mut Connection, is_new: bool) -> Option<()> {
         self.requests += 1;
         let (method, session) = match &self.session {
             None => ("POST", format!("s-{}-{}", self.number, self.requests)),
@@ -143,22 +143,22 @@ impl Client {
             "GET" => Bytes::new(),
             _ => self.requests.to_string().into(),
         };
-        let asked_us = self.clock.now_us();
-        let answer = link.exchange(request.body(Full::new(work)).unwrap(), PATIENCE);
-        let answer = answer.await.ok()?;
-        match answer.status() {
+        let sent_us = self.clock.now_us();
+        let response = link.send(request.body(Full::new(work)).unwrap(), WAIT_TIMEOUT);
+        let response = response.await.ok()?;
+        match response.status() {
             StatusCode::OK => self.session = Some(session.clone()),
             StatusCode::SERVICE_UNAVAILABLE => {}
             _ => self.session = None,
         }
-        let body: Value = serde_json::from_slice(answer.body()).unwrap();
-        let mut notes = self.notes.lock().unwrap();
-        notes.push(Note {
+        let body: Value = serde_json::from_slice(response.body()).unwrap();
+        let mut responses = self.responses.lock().unwrap();
+        responses.push(ResponseRecord {
             client: self.number,
             node: self.node.clone(),
             session,
-            asked_us,
-            answered_us: self.clock.now_us(),
+            sent_us,
+            received_us: self.clock.now_us(),
             read: method == "GET",
             version: body["version"].as_str().map(str::to_owned),
             work: body["work"].as_u64(),

@@ -9,12 +9,12 @@ use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::deadlines::Deadlines;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
-use aegis_updates_host::process::connections;
+use aegis_updates_host::process::count_active_connections;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::stage::PATIENCE;
-use aegis_updates_testbed::support::node::Place;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::node::NodeSetup;
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::{acts, stage, wire};
@@ -23,60 +23,60 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{TIMINGS, at_share, number};
+use super::{TIMINGS, env_number, percentile};
 
 /// Much shorter than the durations being compared.
-const LAP: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How often the baseline counts connections, as if by running `ss`. A host checks about as often.
-const CONNECTIONS_LAP: Duration = Duration::from_millis(100);
+const CONNECTIONS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure away`"]
 async fn away() {
-    let cluster = stage::cluster_on(TIMINGS, &Recipe::sound("1.0.0")).await;
+    let cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     stage::observe(&cluster).await;
     let (mut rolled_ms, mut by_hand_ms) = (Vec::new(), Vec::new());
-    for roll in 1..=number("N", 5) {
+    for roll in 1..=env_number("N", 5) {
         let version = format!("1.{roll}.0");
         let (release, url) = cluster
-            .publish(&Recipe::sound(&version), &version)
+            .publish(&Recipe::healthy(&version), &version)
             .await
             .unwrap();
-        let body = acts::body(&cluster, &release, &url, OnNodeFailure::RollbackNode);
-        let plan = cluster.api.begin_plan(&body, &version).await.unwrap();
-        let [one, two, three] = [0, 1, 2].map(|host| out_of_balancer(&cluster.hosts[host]));
+        let body = acts::plan_body(&cluster, &release, &url, OnNodeFailure::RollbackNode);
+        let plan = cluster.api.start_plan(&body, &version).await.unwrap();
+        let [one, two, three] = [0, 1, 2].map(|host| time_out_of_rotation(&cluster.hosts[host]));
         let (one, two, three) = tokio::join!(one, two, three);
         rolled_ms.extend([one, two, three]);
         let path = format!("/plans/{plan}");
-        wait_for(PATIENCE, "the roll ends", async || {
-            let shown = cluster.api.get(&path, PATIENCE).await.ok()?;
+        wait_for(WAIT_TIMEOUT, "the roll ends", async || {
+            let shown = cluster.api.get(&path, WAIT_TIMEOUT).await.ok()?;
             (shown["plan"]["status"] == json!("Completed")).then_some(())
         })
         .await;
         for _ in &cluster.hosts {
-            by_hand_ms.push(by_hand(&version).await);
+            by_hand_ms.push(time_manual_update(&version).await);
         }
     }
     let mut journal = Journal::new(cluster.api.clone());
-    journal.read_on().await.unwrap();
+    journal.fetch_new().await.unwrap();
     rolled_ms.sort_unstable();
     by_hand_ms.sort_unstable();
     println!(
         "measure away: n={} rolled_ms={} by_hand_ms={} slowest_ms={} own_ms={}",
         rolled_ms.len(),
-        at_share(&rolled_ms, 0.5),
-        at_share(&by_hand_ms, 0.5),
-        at_share(&rolled_ms, 1.0),
-        at_share(&own_ms(&journal), 0.5),
+        percentile(&rolled_ms, 0.5),
+        percentile(&by_hand_ms, 0.5),
+        percentile(&rolled_ms, 1.0),
+        percentile(&overhead_ms(&journal), 0.5),
     );
 }
 
 /// Returns the updater's overhead per node, sorted: the time since the previous node finished,
 /// minus the steps that wait for clients or the database.
-fn own_ms(journal: &Journal) -> Vec<u64> {
+fn overhead_ms(journal: &Journal) -> Vec<u64> {
     let (mut all, mut own, mut since) = (Vec::new(), 0, None);
     for record in &journal.records {
-        let is_ours = match &record.fact {
+        let is_overhead = match &record.fact {
             Fact::StepEntered { step, .. } => {
                 matches!(step, Step::Flushing | Step::BackingUp | Step::Swapping)
             }
@@ -84,9 +84,12 @@ fn own_ms(journal: &Journal) -> Vec<u64> {
             _ => continue,
         };
         own += since.map_or(0, |since| record.at_ms - since);
-        since = is_ours.then_some(record.at_ms);
-        if let Fact::Answered { answer, .. } = &record.fact {
-            all.extend(answer.eq_ignore_ascii_case("updated").then_some(own));
+        since = is_overhead.then_some(record.at_ms);
+        if let Fact::Answered {
+            answer: response, ..
+        } = &record.fact
+        {
+            all.extend(response.eq_ignore_ascii_case("updated").then_some(own));
             own = 0;
         }
     }
@@ -95,25 +98,25 @@ fn own_ms(journal: &Journal) -> Vec<u64> {
 }
 
 /// Waits for the host to leave and re-enter rotation, and returns the milliseconds in between.
-async fn out_of_balancer(host: &Host) -> u64 {
-    let turns = async |ready: bool| {
-        let end = Instant::now() + PATIENCE;
+async fn time_out_of_rotation(host: &Host) -> u64 {
+    let wait_for_readiness = async |ready: bool| {
+        let end = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < end {
-            let answer = wire::get(&host.ports.probes.address(), "/ready", PATIENCE).await;
-            if matches!(answer, Ok((StatusCode::OK, _))) == ready {
+            let response = wire::get(&host.ports.probes.address(), "/ready", WAIT_TIMEOUT).await;
+            if matches!(response, Ok((StatusCode::OK, _))) == ready {
                 return Instant::now();
             }
-            sleep(LAP).await;
+            sleep(POLL_INTERVAL).await;
         }
         panic!("{} is not ready={ready}", host.name);
     };
-    let gone = turns(false).await;
-    let back = turns(true).await;
+    let gone = wait_for_readiness(false).await;
+    let back = wait_for_readiness(true).await;
     (back - gone).as_millis() as u64
 }
 
 /// Runs the manual baseline on separate databases, and returns its duration in milliseconds.
-async fn by_hand(version: &str) -> u64 {
+async fn time_manual_update(version: &str) -> u64 {
     let Deadlines {
         health_interval,
         health_successes,
@@ -122,10 +125,10 @@ async fn by_hand(version: &str) -> u64 {
     let directory = tempfile::tempdir().unwrap();
     let [installed, new] = ["database", "new"].map(|name| directory.path().join(name));
     for (path, version) in [(&installed, "1.0.0"), (&new, version)] {
-        let recipe = Recipe::sound(version);
-        recipe.mint(&reference_node(), path).await.unwrap();
+        let recipe = Recipe::healthy(version);
+        recipe.build(&reference_node(), path).await.unwrap();
     }
-    let places = Place::cluster(directory.path(), 3);
+    let places = NodeSetup::cluster(directory.path(), 3);
     let (place, others) = places.split_first().unwrap();
     let _others = others
         .iter()
@@ -137,11 +140,11 @@ async fn by_hand(version: &str) -> u64 {
     }
     let gone = Instant::now();
     sleep(TIMINGS.drain_grace.as_duration()).await;
-    while connections(place.port.number).await.unwrap() > 0 {
-        sleep(CONNECTIONS_LAP).await;
+    while count_active_connections(place.port.number).await.unwrap() > 0 {
+        sleep(CONNECTIONS_POLL_INTERVAL).await;
     }
     node.signal(Signal::TERM);
-    node.exit(PATIENCE).await;
+    node.exit(WAIT_TIMEOUT).await;
     fs::rename(&new, &installed).unwrap();
     let _node = place.start(&installed);
     let mut good = 0;

@@ -11,7 +11,7 @@ use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::{Journal, Record};
 use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::{acts, stage};
 use rustix::process::Signal;
@@ -19,31 +19,31 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::writers::Writers;
-use super::{Pressure, TIMINGS, at_share, number};
+use super::{DiskLoad, TIMINGS, env_number, percentile};
 use crate::callers::principals;
 
 /// A failover that is slower than this, or was not measured, is printed with the record that
 /// followed it.
 const SLOW_MS: u64 = 5_000;
 /// Stays below the limit of 50 requests per second for a principal.
-const LAP: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure failover [--frozen]`"]
 async fn failover() {
-    let count = number("N", 100);
-    let frozen = number("FROZEN", 0) == 1;
-    let mut cluster = stage::cluster_on(TIMINGS, &Recipe::sound("1.0.0")).await;
+    let count = env_number("N", 100);
+    let frozen = env_number("FROZEN", 0) == 1;
+    let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let principals = principals(&cluster.api).await;
-    let pressure = Pressure::start(cluster.directory());
+    let pressure = DiskLoad::start(cluster.directory());
     let writers = Writers::start(&principals, &cluster.api.members);
     let (mut took_ms, mut late, mut gated) = (Vec::new(), 0, 0);
-    for turn in 0..count {
-        let step = Step::OF_ROLL[(turn % Step::OF_ROLL.len() as u64) as usize];
-        match once(&mut cluster, turn, step, frozen).await {
-            Next::After { ms } => took_ms.push(ms),
-            Next::Over => late += 1,
-            Next::Gated => gated += 1,
+    for iteration in 0..count {
+        let step = Step::UPDATE_STEPS[(iteration % Step::UPDATE_STEPS.len() as u64) as usize];
+        match measure_once(&mut cluster, iteration, step, frozen).await {
+            FailoverResult::Resumed { ms } => took_ms.push(ms),
+            FailoverResult::PlanEnded => late += 1,
+            FailoverResult::PermitRejected => gated += 1,
         }
     }
     let (outcome, rate) = writers.finish().await;
@@ -56,45 +56,50 @@ async fn failover() {
     println!(
         "measure failover ({how}): n={} late={late} gated={gated} median_ms={} p90_ms={} p99_ms={} max_ms={} writes={} rate={rate:.0}/s syncs={}",
         took_ms.len(),
-        at_share(&took_ms, 0.5),
-        at_share(&took_ms, 0.9),
-        at_share(&took_ms, 0.99),
-        at_share(&took_ms, 1.0),
+        percentile(&took_ms, 0.5),
+        percentile(&took_ms, 0.9),
+        percentile(&took_ms, 0.99),
+        percentile(&took_ms, 1.0),
         outcome.calls,
         pressure.syncs()
     );
 }
 
 /// The result of one failover attempt.
-enum Next {
-    After {
+enum FailoverResult {
+    Resumed {
         ms: u64,
     },
     /// The plan ended before the leader was stopped.
-    Over,
+    PlanEnded,
     /// The new leader rejected the node's permit, as it must while one of three daemons is down, so
     /// there was no progress to time.
-    Gated,
+    PermitRejected,
 }
 
 /// Runs a plan for one follower, and kills or freezes the leader at `step`.
-async fn once(cluster: &mut Cluster, turn: u64, step: Step, frozen: bool) -> Next {
+async fn measure_once(
+    cluster: &mut Cluster,
+    iteration: u64,
+    step: Step,
+    frozen: bool,
+) -> FailoverResult {
     let clock = cluster.tools.clock;
-    let leader = wait_for(PATIENCE, "a leader is elected", async || {
+    let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
         cluster.leader().await.ok()
     })
     .await;
     let pid = cluster.host(&leader).unwrap().daemon_pid().unwrap();
     let names = cluster.names();
     let node = names.iter().find(|name| **name != leader).unwrap();
-    let (plan, mut journal, term) = begin(cluster, turn, &leader, node).await;
+    let (plan, mut journal, term) = begin(cluster, iteration, &leader, node).await;
     let enters = |record: &Record| matches!(&record.fact, Fact::StepEntered { plan: of, step: at, .. } if *of == plan && *at == step);
-    first(&mut journal, enters).await;
+    wait_for_record(&mut journal, enters).await;
     let from_ms = clock.now_ms();
     stage::signal(pid, if frozen { Signal::STOP } else { Signal::KILL });
     let ended = |record: &Record| matches!(&record.fact, Fact::PlanStatus { plan: of, to, .. } if *of == plan && to == "Completed");
-    let goes_on = |record: &Record| record.term > term && plan_of(&record.fact) == Some(plan);
-    let next = first(&mut journal, |record| goes_on(record) || ended(record)).await;
+    let progresses = |record: &Record| record.term > term && plan_of(&record.fact) == Some(plan);
+    let next = wait_for_record(&mut journal, |record| progresses(record) || ended(record)).await;
     let counts = |record: &&Record| record.term > term && record.at_ms >= from_ms;
     let took = next.as_ref().filter(counts);
     let took = took.map(|record| record.at_ms - from_ms);
@@ -108,24 +113,31 @@ async fn once(cluster: &mut Cluster, turn: u64, step: Step, frozen: bool) -> Nex
         let _ = cluster.host_mut(&leader).unwrap().kill().await;
         cluster.start_daemon(&leader).unwrap();
     }
-    cluster.answers(&leader).await.unwrap();
-    let end = first(&mut journal, ended).await;
+    cluster.wait_for_api(&leader).await.unwrap();
+    let end = wait_for_record(&mut journal, ended).await;
     assert!(end.is_some(), "{plan} did not end");
     match next.map(|record| record.fact) {
         Some(Fact::Answered {
             detail: Some(why), ..
-        }) if why.contains("voters would remain") => Next::Gated,
-        _ => took.map_or(Next::Over, |ms| Next::After { ms }),
+        }) if why.contains("voters would remain") => FailoverResult::PermitRejected,
+        _ => took.map_or(FailoverResult::PlanEnded, |ms| FailoverResult::Resumed {
+            ms,
+        }),
     }
 }
 
-async fn begin(cluster: &Cluster, turn: u64, leader: &str, node: &str) -> (PlanId, Journal, u64) {
-    let version = format!("1.1.{turn}");
+async fn begin(
+    cluster: &Cluster,
+    iteration: u64,
+    leader: &str,
+    node: &str,
+) -> (PlanId, Journal, u64) {
+    let version = format!("1.1.{iteration}");
     let (release, url) = cluster
-        .publish(&Recipe::sound(&version), &version)
+        .publish(&Recipe::healthy(&version), &version)
         .await
         .unwrap();
-    let mut body = acts::body(cluster, &release, &url, OnNodeFailure::RollbackNode);
+    let mut body = acts::plan_body(cluster, &release, &url, OnNodeFailure::RollbackNode);
     body["nodes"] = json!([node]);
     let others = cluster.hosts.iter().filter(|host| host.name != leader);
     let api = Api {
@@ -134,22 +146,22 @@ async fn begin(cluster: &Cluster, turn: u64, leader: &str, node: &str) -> (PlanI
     };
     // Catch up before the plan starts, or the target step could pass while a long journal is read.
     let mut journal = Journal::new(api.clone());
-    let _ = journal.read_on().await;
-    let plan = api.begin_plan(&body, &version).await.unwrap();
-    let _ = journal.read_on().await;
+    let _ = journal.fetch_new().await;
+    let plan = api.start_plan(&body, &version).await.unwrap();
+    let _ = journal.fetch_new().await;
     let term = journal.records.last().map_or(0, |record| record.term);
     (plan, journal, term)
 }
 
 /// Waits for the first matching record. Returns `None` on a timeout.
-async fn first(journal: &mut Journal, is: impl Fn(&Record) -> bool) -> Option<Record> {
-    let end = Instant::now() + PATIENCE;
+async fn wait_for_record(journal: &mut Journal, is: impl Fn(&Record) -> bool) -> Option<Record> {
+    let end = Instant::now() + WAIT_TIMEOUT;
     while Instant::now() < end {
-        let _ = journal.read_on().await;
+        let _ = journal.fetch_new().await;
         if let Some(found) = journal.records.iter().find(|record| is(record)) {
             return Some(found.clone());
         }
-        sleep(LAP).await;
+        sleep(POLL_INTERVAL).await;
     }
     None
 }

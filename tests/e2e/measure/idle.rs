@@ -7,7 +7,7 @@ use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use tokio::time::{Instant, sleep};
 
-use super::{TIMINGS, number};
+use super::{TIMINGS, env_number};
 
 /// Time for the joins and the first probes to finish.
 const SETTLE: Duration = Duration::from_secs(10);
@@ -15,15 +15,17 @@ const SETTLE: Duration = Duration::from_secs(10);
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure idle`"]
 async fn idle() {
-    let seconds = number("SECONDS", 30);
-    let cluster = stage::cluster_on(TIMINGS, &Recipe::sound("1.0.0")).await;
+    let seconds = env_number("SECONDS", 30);
+    let cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     sleep(SETTLE).await;
     let leader = cluster.leader().await.unwrap();
     let pids = cluster.hosts.iter().map(|host| host.daemon_pid().unwrap());
-    let before: Vec<_> = pids.map(|pid| (pid, ran(pid), Instant::now())).collect();
+    let before: Vec<_> = pids
+        .map(|pid| (pid, cpu_time(pid), Instant::now()))
+        .collect();
     sleep(Duration::from_secs(seconds)).await;
-    for (host, (pid, ran_before, at)) in cluster.hosts.iter().zip(before) {
-        let share = (ran(pid) - ran_before).as_secs_f64() / at.elapsed().as_secs_f64();
+    for (host, (pid, cpu_before, at)) in cluster.hosts.iter().zip(before) {
+        let share = (cpu_time(pid) - cpu_before).as_secs_f64() / at.elapsed().as_secs_f64();
         println!(
             "measure idle: {} leads={} core={:.2}% resident={} KiB of which anonymous={} KiB",
             host.name,
@@ -36,14 +38,14 @@ async fn idle() {
 }
 
 /// Returns the total CPU time of the process's threads.
-fn ran(pid: u32) -> Duration {
+fn cpu_time(pid: u32) -> Duration {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
-    let ran = threads.map(|thread| {
+    let cpu_time = threads.map(|thread| {
         let text = fs::read_to_string(thread.unwrap().path().join("schedstat")).unwrap();
         let first = text.split(' ').next().unwrap();
         first.parse::<u64>().unwrap()
     });
-    Duration::from_nanos(ran.sum())
+    Duration::from_nanos(cpu_time.sum())
 }
 
 fn memory(pid: u32, what: &str) -> u64 {

@@ -8,12 +8,12 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::writers::Writers;
-use super::{Busy, Pressure, TIMINGS, at_share, number};
+use super::{CpuLoad, DiskLoad, TIMINGS, env_number, percentile};
 use crate::callers::principals;
 
 /// Delay between two transfers.
@@ -22,10 +22,10 @@ const PAUSE: Duration = Duration::from_millis(500);
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure handoff`"]
 async fn handoff() {
-    let count = number("N", 100);
-    let cluster = stage::cluster_on(TIMINGS, &Recipe::sound("1.0.0")).await;
+    let count = env_number("N", 100);
+    let cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let principals = principals(&cluster.api).await;
-    let pressure = Pressure::start(cluster.directory());
+    let pressure = DiskLoad::start(cluster.directory());
     let writers = Writers::start(&principals, &cluster.api.members);
     let (mut took_ms, mut refused) = (Vec::new(), Vec::new());
     for _ in 0..count {
@@ -36,12 +36,12 @@ async fn handoff() {
         let member = cluster.host(&leader).unwrap().ports.api.address();
         let start = Instant::now();
         let body = json!({ "to": to });
-        let answer = cluster
+        let response = cluster
             .api
-            .at(&member, "POST", "/cluster/leader", Some(&body), None)
+            .request(&member, "POST", "/cluster/leader", Some(&body), None)
             .await;
-        match answer {
-            Ok(answer) if answer.status.is_success() => {
+        match response {
+            Ok(response) if response.status.is_success() => {
                 took_ms.push(u64::try_from(start.elapsed().as_millis()).unwrap());
             }
             other => refused.push(format!("{other:?}")),
@@ -54,8 +54,8 @@ async fn handoff() {
         "measure handoff: handoffs={} refused={} median_ms={} p99_ms={} calls={} rate={rate:.0}/s failed={} slowest_ms={} syncs={}",
         took_ms.len(),
         refused.len(),
-        at_share(&took_ms, 0.5),
-        at_share(&took_ms, 0.99),
+        percentile(&took_ms, 0.5),
+        percentile(&took_ms, 0.99),
         outcome.calls,
         outcome.failed.len(),
         outcome.slowest.as_millis(),
@@ -74,14 +74,14 @@ async fn handoff() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure calm`"]
 async fn calm() {
-    let minutes = number("MINUTES", 30);
-    let cluster = stage::cluster_on(TIMINGS, &Recipe::sound("1.0.0")).await;
+    let minutes = env_number("MINUTES", 30);
+    let cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let principals = principals(&cluster.api).await;
     let before = terms(&cluster).await;
-    let pressure = Pressure::start(cluster.directory());
+    let pressure = DiskLoad::start(cluster.directory());
     let writers = Writers::start(&principals, &cluster.api.members);
-    let threads = number("BUSY", 0);
-    let busy = Busy::start(threads);
+    let threads = env_number("BUSY", 0);
+    let busy = CpuLoad::start(threads);
     sleep(Duration::from_secs(60 * minutes)).await;
     drop(busy);
     let (outcome, rate) = writers.finish().await;
@@ -107,8 +107,8 @@ async fn calm() {
 /// Returns the number of terms opened so far.
 async fn terms(cluster: &Cluster) -> usize {
     let mut journal = Journal::new(cluster.api.clone());
-    let end = Instant::now() + PATIENCE;
-    while journal.read_on().await.is_err() {
+    let end = Instant::now() + WAIT_TIMEOUT;
+    while journal.fetch_new().await.is_err() {
         assert!(Instant::now() < end, "the journal cannot be read");
     }
     let facts = journal.records.iter();

@@ -27,7 +27,7 @@ const TIMINGS: Timings = Timings {
     heartbeat: Millis(200),
     election_min: Millis(500),
     election_max: Millis(1_000),
-    look_every: Millis(300_000),
+    release_poll_interval: Millis(300_000),
     drain_grace: Millis(300),
     ready_settle: Millis(200),
     soak: Millis(300),
@@ -38,12 +38,12 @@ const BLOCK: usize = 64 * 1024;
 const BLOCKS: u64 = 64;
 
 /// Loads the disk by writing and syncing a file as fast as possible, until dropped.
-struct Pressure {
+struct DiskLoad {
     stop: Arc<AtomicBool>,
     syncs: Arc<AtomicU64>,
 }
 
-impl Pressure {
+impl DiskLoad {
     fn start(directory: &Path) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let syncs = Arc::new(AtomicU64::new(0));
@@ -67,16 +67,16 @@ impl Pressure {
     }
 }
 
-impl Drop for Pressure {
+impl Drop for DiskLoad {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
 /// Loads the CPU with spinning threads, until dropped.
-struct Busy(Arc<AtomicBool>);
+struct CpuLoad(Arc<AtomicBool>);
 
-impl Busy {
+impl CpuLoad {
     fn start(threads: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         for _ in 0..threads {
@@ -87,13 +87,13 @@ impl Busy {
     }
 }
 
-impl Drop for Busy {
+impl Drop for CpuLoad {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-fn number(variable: &str, otherwise: u64) -> u64 {
+fn env_number(variable: &str, otherwise: u64) -> u64 {
     match std::env::var(variable) {
         Ok(text) => text.parse().unwrap(),
         Err(_) => otherwise,
@@ -101,15 +101,15 @@ fn number(variable: &str, otherwise: u64) -> u64 {
 }
 
 /// Returns the nearest-rank percentile of the sorted values. `share` is between 0 and 1.
-fn at_share(sorted: &[u64], share: f64) -> u64 {
+fn percentile(sorted: &[u64], share: f64) -> u64 {
     let rank = (sorted.len() as f64 * share).ceil() as usize;
     sorted[rank.clamp(1, sorted.len()) - 1]
 }
 
 #[test]
-fn shares_are_nearest_ranks() {
+fn percentile_uses_nearest_rank() {
     let values: Vec<u64> = (1..=100).collect();
-    assert_eq!(at_share(&values, 0.5), 50);
-    assert_eq!(at_share(&values, 0.99), 99);
-    assert_eq!(at_share(&[7], 0.99), 7);
+    assert_eq!(percentile(&values, 0.5), 50);
+    assert_eq!(percentile(&values, 0.99), 99);
+    assert_eq!(percentile(&[7], 0.99), 7);
 }

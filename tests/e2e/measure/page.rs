@@ -3,10 +3,10 @@
 
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::told;
+use aegis_updates_testbed::stage::run_cli_ok;
 use aegis_updates_testbed::support::browser::Browser;
 
-use crate::browser::{roll, token};
+use crate::browser::{create_token, roll};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "for people: `cargo xtask measure page`"]
@@ -14,7 +14,7 @@ async fn page() {
     let browser = Browser::start().await.expect("chromedriver is installed");
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    let alice = token(&cluster, "alice", &["--role", "operator"]).await;
+    let alice = create_token(&cluster, "alice", &["--role", "operator"]).await;
     let file = cluster.directory().join("alice").display().to_string();
     std::fs::write(&file, &alice).unwrap();
     let by_alice = |flags: &[&'static str]| [flags, &["--token-file", &file]].concat();
@@ -24,22 +24,24 @@ async fn page() {
 
     let slowly = by_alice(&["--soak", "12s", "--detach"]);
     assert_eq!(
-        roll(&cluster, &Recipe::sound("1.1.0"), &slowly).await,
+        roll(&cluster, &Recipe::healthy("1.1.0"), &slowly).await,
         Some(0)
     );
-    browser.reads("1 of 3").await;
-    browser.reads("soaking for another").await;
-    browser.photograph("rolling").await;
-    told(&cluster, "n1", &["watch", "p-1"]).await;
-    browser.reads("3 nodes on 1.1.0").await;
-    browser.photograph("quiet").await;
+    browser.wait_for_text("1 of 3").await;
+    browser.wait_for_text("soaking for another").await;
+    browser.screenshot("rolling").await;
+    run_cli_ok(&cluster, "n1", &["watch", "p-1"]).await;
+    browser.wait_for_text("3 nodes on 1.1.0").await;
+    browser.screenshot("quiet").await;
 
     let bad = Recipe::faulty("1.2.0", "never-healthy");
     let soon = by_alice(&["--verify-deadline", "8s"]);
     assert_eq!(roll(&cluster, &bad, &soon).await, Some(11));
-    stage::all_healthy(&cluster, &observer).await;
-    browser.reads("The update to 1.2.0 was rolled back").await;
-    browser.photograph("failed").await;
+    stage::wait_all_healthy(&cluster, &observer).await;
+    browser
+        .wait_for_text("The update to 1.2.0 was rolled back")
+        .await;
+    browser.screenshot("failed").await;
 
     // The release fails only on the last node, and the plan pauses for an operator.
     let bad = Recipe {
@@ -55,14 +57,14 @@ async fn page() {
         "pause",
     ]);
     assert_eq!(roll(&cluster, &bad, &pauses).await, Some(13));
-    browser.reads("ATTENTION").await;
-    browser.photograph("needs-an-operator").await;
+    browser.wait_for_text("ATTENTION").await;
+    browser.screenshot("needs-an-operator").await;
 
-    told(&cluster, "n1", &["--yes", "rollback"]).await;
-    browser.reads("3 nodes on 1.1.0").await;
+    run_cli_ok(&cluster, "n1", &["--yes", "rollback"]).await;
+    browser.wait_for_text("3 nodes on 1.1.0").await;
     for name in ["n2", "n3"] {
         cluster.host_mut(name).unwrap().kill().await.unwrap();
     }
-    browser.reads("NO QUORUM").await;
-    browser.photograph("no-quorum").await;
+    browser.wait_for_text("NO QUORUM").await;
+    browser.screenshot("no-quorum").await;
 }

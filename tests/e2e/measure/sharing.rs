@@ -8,13 +8,13 @@ use std::process::Stdio;
 
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{PATIENCE, typed};
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::wait_until;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-use super::number;
+use super::env_number;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure sharing`"]
@@ -23,14 +23,14 @@ async fn sharing() {
     stage::observe(&cluster).await;
     let origin = cluster.origin.as_ref().unwrap();
     let path = origin.path("large");
-    let recipe = Recipe::sound("1.1.0");
-    recipe.mint(&reference_node(), &path).await.unwrap();
+    let recipe = Recipe::healthy("1.1.0");
+    recipe.build(&reference_node(), &path).await.unwrap();
     let mut file = OpenOptions::new().append(true).open(&path).unwrap();
-    for block in 0..number("MEGABYTES", 200) {
+    for block in 0..env_number("MEGABYTES", 200) {
         file.write_all(&vec![block as u8; 1 << 20]).unwrap();
     }
     drop(file);
-    let release = Release::of("1.1.0", &path).unwrap();
+    let release = Release::from_file("1.1.0", &path).unwrap();
     let size = std::fs::metadata(&path).unwrap().len();
     let url = origin.url("large");
 
@@ -59,7 +59,7 @@ async fn sharing() {
         &release.sha256,
     ];
     let began = Instant::now();
-    let rolling = typed(&cluster, "n1", &words);
+    let rolling = run_cli(&cluster, "n1", &words);
     let held = async {
         let places = cluster.hosts.iter().map(|host| {
             host.directory
@@ -67,7 +67,7 @@ async fn sharing() {
                 .join(&release.sha256)
         });
         let places: Vec<_> = places.collect();
-        wait_until(PATIENCE, "all hold it", async || {
+        wait_until(WAIT_TIMEOUT, "all hold it", async || {
             places.iter().all(|place| place.exists())
         })
         .await;

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 /// Clients per member.
 const CLIENTS: usize = 5;
 /// Four writes per second from each of fifteen clients make sixty per second.
-const PACE: Duration = Duration::from_millis(250);
+const WRITE_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub struct Outcome {
@@ -66,33 +66,35 @@ impl Writers {
 /// grow.
 async fn write(api: Api, member: String, client: usize, stop: CancellationToken) -> Outcome {
     let mut outcome = Outcome::default();
-    let mut ticks = interval(PACE);
+    let mut ticks = interval(WRITE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let mut made: Option<String> = None;
+    let mut created: Option<String> = None;
     for number in 0_u64.. {
         tokio::select! {
             biased;
             () = stop.cancelled() => break,
             _ = ticks.tick() => {}
         }
-        let (method, path, body) = match made.take() {
+        let (method, path, body) = match created.take() {
             Some(name) => ("DELETE", format!("/tokens/{name}"), None),
             None => {
                 let name = format!("measured-{client}-{number}");
                 let body = json!({ "id": name, "role": "viewer" });
-                made = Some(name);
+                created = Some(name);
                 ("POST", "/tokens".to_owned(), Some(body))
             }
         };
         let start = Instant::now();
-        let answer = api.at(&member, method, &path, body.as_ref(), None).await;
+        let response = api
+            .request(&member, method, &path, body.as_ref(), None)
+            .await;
         outcome.calls += 1;
         outcome.slowest = outcome.slowest.max(start.elapsed());
-        match answer {
-            Ok(answer) if answer.status.is_success() => {}
-            Ok(answer) => {
-                let code = answer.body["code"].as_str().unwrap_or_default();
-                let failed = format!("{member} {method} {path}: {} {code}", answer.status);
+        match response {
+            Ok(response) if response.status.is_success() => {}
+            Ok(response) => {
+                let code = response.body["code"].as_str().unwrap_or_default();
+                let failed = format!("{member} {method} {path}: {} {code}", response.status);
                 outcome.failed.push(failed);
             }
             Err(why) => outcome.failed.push(why.to_string()),

@@ -5,19 +5,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aegis_updates_testbed::error::Error;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::tape::Fault;
 use aegis_updates_testbed::wait::wait_until;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
-use super::net::Net;
+use super::net::Network;
 use super::reach::is_dropped;
-use crate::rounds::ground::Ground;
+use crate::rounds::ground::FaultCluster;
 
 /// Longer than the longest election and a permit's lease, but shorter than the quorum-loss grace
 /// period.
-const LASTS: Duration = Duration::from_millis(4_000);
+const PARTITION_DURATION: Duration = Duration::from_millis(4_000);
 
 /// A partition of a three-host cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,13 +44,18 @@ impl Cut {
         }
     }
 
-    const fn leaves_leader_alone(self) -> bool {
+    const fn isolates_leader(self) -> bool {
         matches!(self, Self::Off | Self::Minority)
     }
 
     /// Applies the partition, waits, and heals it. Fails if the partition did not have its expected
     /// effect.
-    pub async fn strike(self, ground: &Ground, net: &Net, leader: &str) -> Result<Fault, String> {
+    pub async fn inject(
+        self,
+        ground: &FaultCluster,
+        net: &Network,
+        leader: &str,
+    ) -> Result<Fault, String> {
         let clock = ground.cluster.tools.clock;
         let mut others = ground.cluster.names();
         others.retain(|name| name != leader);
@@ -61,10 +66,10 @@ impl Cut {
             Self::Pair => (first.as_str(), second),
             Self::Off | Self::OneWay | Self::Minority => (leader, first),
         };
-        let (from_ms, healed) = (clock.now_ms(), Instant::now() + LASTS);
+        let (from_ms, healed) = (clock.now_ms(), Instant::now() + PARTITION_DURATION);
         match self {
             Self::Off => net.cut_off(leader),
-            Self::OneWay => net.drop_way(leader, first),
+            Self::OneWay => net.block_direction(leader, first),
             Self::Pair => both_ways(net, first, second),
             Self::Minority => {
                 both_ways(net, leader, first);
@@ -72,7 +77,7 @@ impl Cut {
             }
         }
         sleep_until(healed).await;
-        let followed = word(ground, first).await;
+        let followed = reported_leader(ground, first).await;
         let dropped = is_dropped(net, from, to).await;
         net.heal();
         println!("  {leader} led; then {first} followed {followed:?}");
@@ -84,14 +89,14 @@ impl Cut {
             kind: self.name().to_owned(),
             from_ms,
             until_ms: clock.now_ms(),
-            daemons: when(self.leaves_leader_alone()),
+            daemons: when(self.isolates_leader()),
             databases: when(self == Self::Off),
             may_fail_plan: false,
         };
         if !dropped {
             return Err(format!("{}: {from} reached {to}", self.name()));
         }
-        if self.leaves_leader_alone() && followed.as_deref().is_none_or(|name| name == leader) {
+        if self.isolates_leader() && followed.as_deref().is_none_or(|name| name == leader) {
             return Err(format!(
                 "{}: {leader} was alone and {first} followed {followed:?}",
                 self.name()
@@ -101,17 +106,17 @@ impl Cut {
     }
 }
 
-fn both_ways(net: &Net, one: &str, other: &str) {
-    net.drop_way(one, other);
-    net.drop_way(other, one);
+fn both_ways(net: &Network, one: &str, other: &str) {
+    net.block_direction(one, other);
+    net.block_direction(other, one);
 }
 
 /// Waits until every member names the same leader.
-pub async fn one_leader(ground: &Ground) -> Result<(), Error> {
-    wait_until(PATIENCE, "all members name one leader", async || {
+pub async fn wait_for_agreed_leader(ground: &FaultCluster) -> Result<(), Error> {
+    wait_until(WAIT_TIMEOUT, "all members name one leader", async || {
         let mut named = BTreeSet::new();
         for name in ground.cluster.names() {
-            named.insert(word(ground, &name).await);
+            named.insert(reported_leader(ground, &name).await);
         }
         named.len() == 1 && !named.contains(&None)
     })
@@ -119,11 +124,11 @@ pub async fn one_leader(ground: &Ground) -> Result<(), Error> {
 }
 
 /// Returns the leader according to this member's local state.
-async fn word(ground: &Ground, name: &str) -> Option<String> {
+async fn reported_leader(ground: &FaultCluster, name: &str) -> Option<String> {
     let member = ground.cluster.host(name).unwrap().ports.api.address();
     let path = "/cluster?consistency=local";
-    let answer = ground.api().at(&member, "GET", path, None, None).await;
-    let body = answer.ok()?.body;
+    let response = ground.api().request(&member, "GET", path, None, None).await;
+    let body = response.ok()?.body;
     body.get("leader")
         .and_then(Value::as_str)
         .map(str::to_owned)

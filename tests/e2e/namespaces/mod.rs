@@ -20,43 +20,43 @@ use aegis_updates_core::plans::progress::Step;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::rules;
-use aegis_updates_testbed::tape::Tape;
-use cuts::{CUTS, Cut, one_leader};
-use net::Net;
+use aegis_updates_testbed::tape::Trace;
+use cuts::{CUTS, Cut, wait_for_agreed_leader};
+use net::Network;
 use tokio::time::Instant;
 
 use crate::rolls::NAMES;
-use crate::rounds::ground::{Ground, tools};
-use crate::rounds::play::{Played, play_with};
-use crate::rounds::script::{Kind, Random, Script, Trouble, Whose};
-use crate::rounds::{judged_from_file, number};
+use crate::rounds::ground::{FaultCluster, tools};
+use crate::rounds::play::{RoundResult, run_round_with};
+use crate::rounds::script::{FaultKind, FaultTarget, Random, ReleaseKind, Script};
+use crate::rounds::{check_trace_file, env_number};
 
 /// One round for each kind of partition. The last applies it while the database being updated is
 /// down.
-const ORDINARY: [u64; 4] = [0, 1, 2, 19];
+const DEFAULT_ROUNDS: [u64; 4] = [0, 1, 2, 19];
 /// The number of rounds that covers every pair of partition and step.
-const PLAYED_THAT_COVER: usize = 36;
+const FULL_COVERAGE_ROUNDS: usize = 36;
 
 /// A cluster and its network. The fields are dropped in order, so the processes stop before the
 /// network is removed.
-struct Place {
-    ground: Ground,
-    net: Net,
+struct NamespacedCluster {
+    test_cluster: FaultCluster,
+    net: Network,
 }
 
-impl Place {
+impl NamespacedCluster {
     /// Prints a skip message and returns `None` if network namespaces are unavailable.
     async fn new() -> Option<Self> {
-        let net = Net::lay(&NAMES)?;
-        let installed = Recipe::sound("1.0.0");
-        let formed = Cluster::form_around(net.here(), tools(), &installed, |host| {
-            host.live_at(net.address(&host.name), net.enter(&host.name));
+        let net = Network::create(&NAMES)?;
+        let installed = Recipe::healthy("1.0.0");
+        let formed = Cluster::form_with_origin(net.own_address(), tools(), &installed, |host| {
+            host.move_to(net.address(&host.name), net.enter(&host.name));
             Ok(())
         });
         let formed = formed.await;
         let cluster = formed.unwrap_or_else(|error| panic!("no cluster was formed: {error}"));
         Some(Self {
-            ground: Ground::without_doors(cluster),
+            test_cluster: FaultCluster::without_proxies(cluster),
             net,
         })
     }
@@ -64,20 +64,20 @@ impl Place {
 
 /// Derives a round from its number. Consecutive numbers cover every pair of partition and step,
 /// because 4 and 9 are coprime.
-fn drawn(number: u64) -> (Cut, Script) {
+fn round_for(number: u64) -> (Cut, Script) {
     let script = Script::of(number);
     let script = Script {
-        release: Kind::Sound,
-        trouble: Trouble::CutOff,
-        whose: Whose::Leader,
+        release: ReleaseKind::Sound,
+        fault: FaultKind::CutOff,
+        target: FaultTarget::Leader,
         // All nodes stage at the same time.
         passed: match script.step {
             Step::Staging => 0,
             _ => Random::new(number).below(NAMES.len() as u64),
         },
-        back: false,
+        roll_back: false,
         haproxy: false,
-        maintained: false,
+        with_background_activity: false,
         irreversible: false,
         ..script
     };
@@ -86,29 +86,29 @@ fn drawn(number: u64) -> (Cut, Script) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cuts() {
-    let numbers = match number("ROUNDS") {
+    let numbers = match env_number("ROUNDS") {
         Some(count) => {
-            let from = number("FROM").unwrap_or(0);
+            let from = env_number("FROM").unwrap_or(0);
             (from..from + count).collect()
         }
-        None => ORDINARY.to_vec(),
+        None => DEFAULT_ROUNDS.to_vec(),
     };
     let mut tally = Tally::default();
     let begun = Instant::now();
-    let mut present = None;
+    let mut reusable = None;
     for number in numbers {
-        let present_one = match present.take() {
+        let available = match reusable.take() {
             Some(place) => Some(place),
-            None => Place::new().await,
+            None => NamespacedCluster::new().await,
         };
-        let Some(mut place) = present_one else {
+        let Some(mut place) = available else {
             return;
         };
-        let bad = one(&mut place, number, &mut tally).await;
+        let bad = run_and_check_round(&mut place, number, &mut tally).await;
         if bad.is_empty() {
-            present = Some(place);
+            reusable = Some(place);
         } else {
-            let directory = place.ground.cluster.keep().display();
+            let directory = place.test_cluster.cluster.keep().display();
             println!(
                 "  kept: {directory}\n  again: ROUNDS=1 FROM={number} cargo nextest run --test daemons namespaces::cuts --no-capture"
             );
@@ -121,37 +121,41 @@ async fn cuts() {
 }
 
 /// Runs one round and returns its violations.
-async fn one(place: &mut Place, number: u64, tally: &mut Tally) -> Vec<String> {
-    let (cut, script) = drawn(number);
+async fn run_and_check_round(
+    place: &mut NamespacedCluster,
+    number: u64,
+    tally: &mut Tally,
+) -> Vec<String> {
+    let (cut, script) = round_for(number);
     let (name, step) = (cut.name(), script.step);
     println!(
         "cut {number}: {name} at {step} of node {}",
         script.passed + 1
     );
     let net = &place.net;
-    let strike = async |ground: &mut Ground, _: &_, leader: &str, _: &str| {
-        cut.strike(ground, net, leader).await
+    let strike = async |test_cluster: &mut FaultCluster, _: &_, leader: &str, _: &str| {
+        cut.inject(test_cluster, net, leader).await
     };
-    let played = play_with(&mut place.ground, &script, strike).await;
-    let led = one_leader(&place.ground).await;
-    let path = record_path(number);
-    played.tape.write(&path).unwrap();
-    let mut bad = rules::violations(&played.tape);
-    if judged_from_file(&path) != bad {
+    let result = run_round_with(&mut place.test_cluster, &script, strike).await;
+    let led = wait_for_agreed_leader(&place.test_cluster).await;
+    let path = trace_path(number);
+    result.tape.write(&path).unwrap();
+    let mut bad = rules::violations(&result.tape);
+    if check_trace_file(&path) != bad {
         bad.push(format!(
             "{} is judged otherwise from its file",
             path.display()
         ));
     }
-    bad.extend(beside_rules(&played));
+    bad.extend(extra_violations(&result));
     bad.extend(led.err().map(|why| why.to_string()));
-    println!("  {:?}, {} violations", played.statuses, bad.len());
+    println!("  {:?}, {} violations", result.statuses, bad.len());
     bad.iter().for_each(|violation| println!("  {violation}"));
     tally.runs += 1;
-    let met = if played.struck { name } else { "not_reached" };
-    *tally.faults.entry(met).or_default() += 1;
+    let fault_name = if result.injected { name } else { "not_reached" };
+    *tally.faults.entry(fault_name).or_default() += 1;
     *tally.covered.entry(step.to_string()).or_default() += 1;
-    for status in played.statuses {
+    for status in result.statuses {
         *tally.covered.entry(status).or_default() += 1;
     }
     let named = bad.into_iter();
@@ -162,18 +166,18 @@ async fn one(place: &mut Place, number: u64, tally: &mut Tally) -> Vec<String> {
 
 /// Checks what the trace rules do not: with a good release and a short outage, each database starts
 /// once and nothing is rolled back.
-fn beside_rules(played: &Played) -> Vec<String> {
-    let mut bad = played.troubles.clone();
-    if !played.struck {
+fn extra_violations(result: &RoundResult) -> Vec<String> {
+    let mut bad = result.errors.clone();
+    if !result.injected {
         bad.push("nothing was cut".to_owned());
     }
-    if played.statuses != ["Completed"] {
-        bad.push(format!("the plan ended {:?}", played.statuses));
+    if result.statuses != ["Completed"] {
+        bad.push(format!("the plan ended {:?}", result.statuses));
     }
-    bad.extend(went_back(&played.tape));
-    for name in &played.tape.header.nodes {
-        let from_ms = played.tape.header.from_ms;
-        let processes = played.tape.processes();
+    bad.extend(rollback_violations(&result.tape));
+    for name in &result.tape.header.nodes {
+        let from_ms = result.tape.header.from_ms;
+        let processes = result.tape.processes();
         let started = processes.filter(|of| of.database == *name && of.started_ms >= from_ms);
         let count = started.count();
         if count != 1 {
@@ -183,7 +187,7 @@ fn beside_rules(played: &Played) -> Vec<String> {
     bad
 }
 
-fn went_back(tape: &Tape) -> Vec<String> {
+fn rollback_violations(tape: &Trace) -> Vec<String> {
     let backward = tape.facts().filter(|written| match &written.fact {
         Fact::QuorumLost { .. } => true,
         Fact::Granted { goal, .. } => goal != "update",
@@ -192,11 +196,11 @@ fn went_back(tape: &Tape) -> Vec<String> {
         }
         _ => false,
     });
-    let told = backward.map(|written| format!("went back: {:?}", written.fact));
-    told.collect()
+    let messages = backward.map(|written| format!("went back: {:?}", written.fact));
+    messages.collect()
 }
 
-fn record_path(number: u64) -> PathBuf {
+fn trace_path(number: u64) -> PathBuf {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("namespaces");
     std::fs::create_dir_all(&directory).unwrap();
     directory.join(format!("cut-{number}.jsonl"))
@@ -231,14 +235,14 @@ impl Tally {
 }
 
 #[test]
-fn consecutive_numbers_meet_every_pair_and_the_ordinary_every_cut() {
-    let pairs: std::collections::BTreeSet<_> = (0..PLAYED_THAT_COVER as u64)
-        .map(drawn)
+fn rounds_cover_every_partition_and_step() {
+    let pairs: std::collections::BTreeSet<_> = (0..FULL_COVERAGE_ROUNDS as u64)
+        .map(round_for)
         .map(|(cut, script)| (cut, script.step.name()))
         .collect();
-    assert_eq!(pairs.len(), PLAYED_THAT_COVER);
-    let cuts = ORDINARY.map(|number| drawn(number).0);
+    assert_eq!(pairs.len(), FULL_COVERAGE_ROUNDS);
+    let cuts = DEFAULT_ROUNDS.map(|number| round_for(number).0);
     assert_eq!(cuts, CUTS);
-    let (_, last) = drawn(ORDINARY[3]);
+    let (_, last) = round_for(DEFAULT_ROUNDS[3]);
     assert_eq!(last.step, Step::Restarting);
 }

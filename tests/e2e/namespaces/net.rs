@@ -15,30 +15,30 @@ const NETS_MAX: u8 = 8;
 /// between runs.
 const LOCKS: &str = "/run/aegis-updates-test-nets";
 /// The last octet of this process's address in each network.
-const HERE: u8 = 254;
+const OWN_OCTET: u8 = 254;
 /// The name of a host's link inside its namespace.
 const LINK: &str = "eth0";
 /// A MAC address that no interface has.
-const NOBODY: &str = "02:00:00:00:00:01";
+const UNUSED_MAC: &str = "02:00:00:00:00:01";
 /// A supervisor may start another database between the listing and the kill. A few passes always
 /// suffice.
-const LAPS_MAX: u32 = 100;
+const KILL_PASSES_MAX: u32 = 100;
 
 /// A test network. Dropping it removes it, so stop its processes first. If a run is killed, the
 /// next run cleans up, because an unlocked network number has no live owner.
 #[derive(Debug)]
-pub struct Net {
+pub struct Network {
     number: u8,
     hosts: Vec<String>,
     _lock: File,
 }
 
-impl Net {
+impl Network {
     /// Creates the network. Prints a skip message and returns `None` without root or the required
     /// tools.
-    pub fn lay(hosts: &[&str]) -> Option<Self> {
-        let there = |tool: &str| Command::new(tool).arg("-V").output().is_ok();
-        if !(geteuid().is_root() && there("ip") && there("nsenter")) {
+    pub fn create(hosts: &[&str]) -> Option<Self> {
+        let is_installed = |tool: &str| Command::new(tool).arg("-V").output().is_ok();
+        if !(geteuid().is_root() && is_installed("ip") && is_installed("nsenter")) {
             println!("skipped: needs root (network namespaces)");
             return None;
         }
@@ -48,7 +48,7 @@ impl Net {
             hosts: hosts.iter().map(|name| (*name).to_owned()).collect(),
             _lock: lock,
         };
-        match net.raise() {
+        match net.set_up() {
             Ok(()) => Some(net),
             // Root in a container may lack the required capability.
             Err(why) if why.contains("not permitted") => {
@@ -60,9 +60,9 @@ impl Net {
     }
 
     /// Returns the address at which the hosts reach this process.
-    pub fn here(&self) -> Ipv4Addr {
+    pub fn own_address(&self) -> Ipv4Addr {
         // The benchmarking range of RFC 2544, which real networks do not use.
-        Ipv4Addr::new(198, 18, self.number, HERE)
+        Ipv4Addr::new(198, 18, self.number, OWN_OCTET)
     }
 
     pub fn address(&self, host: &str) -> Ipv4Addr {
@@ -88,11 +88,11 @@ impl Net {
 
     /// Drops the packets from `from` to `to`, in that direction only. They are sent to an unused
     /// MAC address, because a blackhole route would return an error to the sender.
-    pub fn drop_way(&self, from: &str, to: &str) {
+    pub fn block_direction(&self, from: &str, to: &str) {
         let (namespace, address) = (namespace(self.number, from), self.address(to).to_string());
-        let to_nobody = ["lladdr", NOBODY, "nud", "permanent", "dev", LINK];
+        let to_unused_mac = ["lladdr", UNUSED_MAC, "nud", "permanent", "dev", LINK];
         let cut = ["-n", &namespace, "neighbour", "replace", &address];
-        ip(&[&cut[..], &to_nobody[..]].concat()).unwrap();
+        ip(&[&cut[..], &to_unused_mac[..]].concat()).unwrap();
     }
 
     /// Removes all partitions.
@@ -128,9 +128,9 @@ impl Net {
         names
     }
 
-    fn raise(&self) -> Result<(), String> {
+    fn set_up(&self) -> Result<(), String> {
         let bridge = device(self.number, "");
-        let here = format!("{}/24", self.here());
+        let here = format!("{}/24", self.own_address());
         ip(&["link", "add", &bridge, "type", "bridge"])?;
         ip(&["address", "add", &here, "dev", &bridge])?;
         ip(&["link", "set", &bridge, "up"])?;
@@ -150,7 +150,7 @@ impl Net {
     }
 }
 
-impl Drop for Net {
+impl Drop for Network {
     fn drop(&mut self) {
         remove(self.number);
     }
@@ -189,7 +189,7 @@ fn remove(number: u8) {
         ours.map(str::to_owned).collect()
     };
     for name in listed(&["netns", "list"], &namespace(number, "")) {
-        end_all_in(&name);
+        kill_all_in(&name);
         let _ = ip(&["netns", "delete", &name]);
     }
     for name in listed(&["-brief", "link"], &device(number, "")) {
@@ -199,8 +199,8 @@ fn remove(number: u8) {
 }
 
 /// Kills the daemons, supervisors and databases that a killed test left in the namespace.
-fn end_all_in(namespace: &str) {
-    for _ in 0..LAPS_MAX {
+fn kill_all_in(namespace: &str) {
+    for _ in 0..KILL_PASSES_MAX {
         let pids = ip(&["netns", "pids", namespace]).unwrap_or_default();
         let pids = pids.lines().filter_map(|line| line.parse().ok());
         let pids: Vec<Pid> = pids.filter_map(Pid::from_raw).collect();
@@ -230,6 +230,6 @@ fn ip(arguments: &[&str]) -> Result<String, String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(format!("ip {arguments:?}: {said}"))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(format!("ip {arguments:?}: {stderr}"))
 }

@@ -4,69 +4,75 @@
 use std::net::UdpSocket;
 use std::process::Command;
 
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 
-use super::net::Net;
+use super::net::Network;
 
 /// No process listens on this port, so each datagram increments the receiver's `NoPorts` counter.
 const PORT: u16 = 9;
 
 #[tokio::test]
-async fn what_is_cut_is_dropped_and_the_rest_gets_through() {
-    let Some(net) = Net::lay(&["a", "b", "c"]) else {
+async fn partition_drops_only_the_blocked_paths() {
+    let Some(net) = Network::create(&["a", "b", "c"]) else {
         return;
     };
-    gets_through(&net, "a", "b").await;
-    net.drop_way("a", "b");
+    assert_reachable(&net, "a", "b").await;
+    net.block_direction("a", "b");
     assert!(is_dropped(&net, "a", "b").await);
     for (from, to) in [("b", "a"), ("a", "c"), ("c", "b")] {
-        gets_through(&net, from, to).await;
+        assert_reachable(&net, from, to).await;
     }
     net.heal();
-    gets_through(&net, "a", "b").await;
+    assert_reachable(&net, "a", "b").await;
     net.cut_off("a");
     assert!(is_dropped(&net, "a", "b").await);
-    gets_through(&net, "c", "b").await;
+    assert_reachable(&net, "c", "b").await;
     net.heal();
-    gets_through(&net, "a", "b").await;
+    assert_reachable(&net, "a", "b").await;
     let names = net.names();
     assert_eq!(present(&names).len(), names.len());
     drop(net);
     assert_eq!(present(&names), Vec::<String>::new());
 }
 
-async fn gets_through(net: &Net, from: &str, to: &str) {
-    let before = arrived(net, to);
+async fn assert_reachable(net: &Network, from: &str, to: &str) {
+    let before = received_count(net, to);
     send(net, from, to);
     let what = format!("a datagram from {from} reaches {to}");
-    wait_until(PATIENCE, &what, async || arrived(net, to) > before).await;
+    wait_until(WAIT_TIMEOUT, &what, async || {
+        received_count(net, to) > before
+    })
+    .await;
 }
 
 /// Returns whether a datagram from `from` to `to` is lost, that is, has not arrived by the time two
 /// later ones from this process have.
-pub async fn is_dropped(net: &Net, from: &str, to: &str) -> bool {
-    let before = arrived(net, to);
+pub async fn is_dropped(net: &Network, from: &str, to: &str) -> bool {
+    let before = received_count(net, to);
     send(net, from, to);
-    let own = UdpSocket::bind((net.here(), 0)).unwrap();
+    let own = UdpSocket::bind((net.own_address(), 0)).unwrap();
     for count in 1..=2 {
         own.send_to(b"x", (net.address(to), PORT)).unwrap();
         let what = format!("a datagram reaches {to}");
-        wait_until(PATIENCE, &what, async || arrived(net, to) >= before + count).await;
+        wait_until(WAIT_TIMEOUT, &what, async || {
+            received_count(net, to) >= before + count
+        })
+        .await;
     }
-    arrived(net, to) == before + 2
+    received_count(net, to) == before + 2
 }
 
-fn arrived(net: &Net, host: &str) -> u64 {
+fn received_count(net: &Network, host: &str) -> u64 {
     net.counter(host, "Udp:", "NoPorts")
 }
 
-fn send(net: &Net, from: &str, to: &str) {
+fn send(net: &Network, from: &str, to: &str) {
     let [enter, namespace] = net.enter(from).try_into().unwrap();
-    let word = format!("echo > /dev/udp/{}/{PORT}", net.address(to));
+    let script = format!("echo > /dev/udp/{}/{PORT}", net.address(to));
     let mut command = Command::new(enter);
     // The send must succeed even in a partition. Delivery is checked at the receiver.
-    let sent = command.args([&namespace, "bash", "-c", &word]).status();
+    let sent = command.args([&namespace, "bash", "-c", &script]).status();
     assert!(sent.unwrap().success(), "{from} got a send error");
 }
 

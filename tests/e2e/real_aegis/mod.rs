@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::front::Front;
+use aegis_updates_testbed::front::LoadBalancer;
 use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, PATIENCE, typed};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::timings::Timings;
 use serde_json::json;
@@ -37,7 +37,7 @@ const SEEDED_MODELS: [Model; 5] = [
 ];
 
 /// Three daemons with real Aegis servers behind HAProxy, and the writes acknowledged so far.
-struct Scene {
+struct AegisCluster {
     cluster: Cluster,
     balancer: Haproxy,
     nodes: Vec<Client>,
@@ -49,7 +49,7 @@ struct Scene {
 /// otherwise returns `None`.
 fn server(version: &str) -> Option<Release> {
     let root = std::env::var_os("TESTED_AEGIS").filter(|_| rustix::process::geteuid().is_root());
-    let Some(root) = root.filter(|_| Haproxy::is_here()) else {
+    let Some(root) = root.filter(|_| Haproxy::is_installed()) else {
         let why = "needs root, HAProxy and the builds that `cargo xtask test` makes";
         assert!(
             std::env::var("NEXTEST_PROFILE").as_deref() != Ok("ci"),
@@ -59,7 +59,7 @@ fn server(version: &str) -> Option<Release> {
         return None;
     };
     Some(
-        Release::of(
+        Release::from_file(
             version,
             &PathBuf::from(root).join(version).join("bin/aegis-server"),
         )
@@ -120,11 +120,11 @@ async fn assert_nothing_missing(nodes: &[Client], written: &Written, stage: &str
     }
 }
 
-impl Scene {
+impl AegisCluster {
     /// Three nodes on the old version, each with 20 records in these models.
     async fn new(models: &[Model]) -> Option<Self> {
         let (old, new) = (server(OLD)?, server(NEW)?);
-        let cluster = Cluster::form_with(stage::tools(Timings::DEMO), &old)
+        let cluster = Cluster::form_with_release(stage::tools(Timings::DEMO), &old)
             .await
             .unwrap();
         stage::observe(&cluster).await;
@@ -137,7 +137,7 @@ impl Scene {
             })
             .collect();
         let balancer = Haproxy::start(&cluster, Millis(200)).unwrap();
-        wait_for(PATIENCE, "all are in rotation", async || {
+        wait_for(WAIT_TIMEOUT, "all are in rotation", async || {
             (balancer.in_rotation().len() == 3).then_some(())
         })
         .await;
@@ -177,13 +177,13 @@ impl Scene {
                 "--sha256",
                 &release.sha256,
             ],
-            &HASTE[..],
+            &FAST_ROLL_FLAGS[..],
         ]
         .concat()
     }
 
     async fn roll(&self, flags: &[&str]) -> Output {
-        typed(
+        run_cli(
             &self.cluster,
             "n1",
             &[&self.roll_arguments(), flags].concat(),
@@ -192,7 +192,7 @@ impl Scene {
     }
 
     async fn roll_back(&self, flags: &[&str]) -> Output {
-        typed(
+        run_cli(
             &self.cluster,
             "n1",
             &[&["--yes", "rollback"], flags].concat(),
@@ -220,11 +220,13 @@ impl Scene {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        let name = tokio::time::timeout(PATIENCE, waiting).await.expect(file);
+        let name = tokio::time::timeout(WAIT_TIMEOUT, waiting)
+            .await
+            .expect(file);
         self.cluster.host_mut(&name).unwrap().kill().await.unwrap();
         println!("killed the daemon of {name} at {file}");
         tokio::time::sleep(Duration::from_secs(2)).await;
         self.cluster.start_daemon(&name).unwrap();
-        self.cluster.answers(&name).await.unwrap();
+        self.cluster.wait_for_api(&name).await.unwrap();
     }
 }

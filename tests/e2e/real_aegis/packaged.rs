@@ -7,7 +7,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use aegis_updates_testbed::releases::Release;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
@@ -44,7 +44,7 @@ async fn kill_daemon_at(lab: &Path, file: &str) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    let host = tokio::time::timeout(PATIENCE * 2, waiting)
+    let host = tokio::time::timeout(WAIT_TIMEOUT * 2, waiting)
         .await
         .expect(file);
     assert!(

@@ -9,31 +9,31 @@ use std::time::Duration;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::typed;
+use aegis_updates_testbed::stage::run_cli;
 use aegis_updates_testbed::support::http::request;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-use super::{NEW, OLD, Scene, server};
+use super::{AegisCluster, NEW, OLD, server};
 use crate::data_loss::assert_output;
 
-const PATIENT: [&str; 4] = ["--nodes", "n1", "--verify-deadline", "10m"];
+const PREVIEW_FLAGS: [&str; 4] = ["--nodes", "n1", "--verify-deadline", "10m"];
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: cargo xtask measure rehearsal"]
 async fn measure() {
-    let scene = Scene::new(&[]).await.unwrap();
-    let host = &scene.cluster.hosts[0];
+    let aegis = AegisCluster::new(&[]).await.unwrap();
+    let host = &aegis.cluster.hosts[0];
     println!("| Data | Rehearsal | Reference | Ratio | Peak extra disk | Daemon peak memory |");
     for megabytes in [100, 1000] {
-        let source = scene.cluster.directory().join("generated");
+        let source = aegis.cluster.directory().join("generated");
         generate(&source, megabytes);
-        let reference = reference_time(&source, &scene.cluster.directory().join("reference")).await;
-        load_into(&scene, host, &source).await;
+        let reference = reference_time(&source, &aegis.cluster.directory().join("reference")).await;
+        load_into(&aegis, host, &source).await;
 
-        let (release, url) = &scene.new;
+        let (release, url) = &aegis.new;
         let preview = [
             "plan",
             "preview",
@@ -44,10 +44,10 @@ async fn measure() {
             "--sha256",
             &release.sha256,
         ];
-        let arguments = [&preview[..], &PATIENT].concat();
+        let arguments = [&preview[..], &PREVIEW_FLAGS].concat();
         let copies = host.database_dir().join(".aegis-updates-copies");
         let (started, mut peak_bytes) = (Instant::now(), 0);
-        let mut running = std::pin::pin!(typed(&scene.cluster, "n1", &arguments));
+        let mut running = std::pin::pin!(run_cli(&aegis.cluster, "n1", &arguments));
         let output = loop {
             tokio::select! {
                 output = &mut running => break output,
@@ -84,10 +84,10 @@ fn generate(directory: &Path, megabytes: usize) {
 }
 
 /// Aegis saves its memory over its files at SIGTERM, so the process is killed instead.
-async fn load_into(scene: &Scene, host: &Host, source: &Path) {
+async fn load_into(aegis: &AegisCluster, host: &Host, source: &Path) {
     let port = host.ports.database.number;
     let install = host.install_path().into();
-    let pid = aegis_updates_host::process::proc::serving(&install, port).unwrap();
+    let pid = aegis_updates_host::process::proc::find_database(&install, port).unwrap();
     stage::signal(pid, Signal::STOP);
     fs::rename(
         source.join("kv_store.json"),
@@ -97,11 +97,11 @@ async fn load_into(scene: &Scene, host: &Host, source: &Path) {
     stage::kill(pid);
     tokio::time::sleep(Duration::from_secs(1)).await;
     await_healthy(&host.ports.database.address()).await;
-    let totals = scene.nodes[0]
+    let totals = aegis.nodes[0]
         .send(reqwest::Method::GET, "admin/database?local=true", None)
         .await;
     assert!(totals.unwrap()["total_keys"].as_u64().unwrap() >= 10_000);
-    stage::observe(&scene.cluster).await;
+    stage::observe(&aegis.cluster).await;
 }
 
 /// One copy, then a start and a stop of each version.

@@ -2,26 +2,26 @@
 
 use std::fs;
 
-use aegis_updates_testbed::front::Front;
+use aegis_updates_testbed::front::LoadBalancer;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{HASTE, PATIENCE, typed};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
 
 use super::sessions::Sessions;
 use super::traffic::{Client, Model, STORED_MODELS, Traffic};
-use super::{NEW, SEEDED_MODELS, Scene};
+use super::{AegisCluster, NEW, SEEDED_MODELS};
 use crate::data_loss::{FAILED, NEEDS_OPERATOR, ROLLED_BACK, assert_output};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn roll_and_rollback_lose_only_what_was_accepted() {
-    let Some(mut scene) = Scene::new(&SEEDED_MODELS).await else {
+    let Some(mut aegis) = AegisCluster::new(&SEEDED_MODELS).await else {
         return;
     };
-    let traffic = scene.traffic(&[&STORED_MODELS[..], &[Model::Vault]].concat(), 1000);
+    let traffic = aegis.traffic(&[&STORED_MODELS[..], &[Model::Vault]].concat(), 1000);
     assert_output(
-        &scene.roll(&[]).await,
+        &aegis.roll(&[]).await,
         FAILED,
         &[
             "would lose data (vault:",
@@ -29,13 +29,13 @@ async fn roll_and_rollback_lose_only_what_was_accepted() {
             "streams",
         ],
     );
-    traffic.finish(&mut scene.written).await;
-    let documents_before_roll = scene.written[&Model::Documents].clone();
+    traffic.finish(&mut aegis.written).await;
+    let documents_before_roll = aegis.written[&Model::Documents].clone();
 
-    let traffic = scene.traffic(&STORED_MODELS, 2000);
-    let rolled = scene.roll(&["--accept-loss", "vault"]).await;
-    traffic.finish(&mut scene.written).await;
-    scene.assert_nothing_missing("after the roll").await;
+    let traffic = aegis.traffic(&STORED_MODELS, 2000);
+    let rolled = aegis.roll(&["--accept-loss", "vault"]).await;
+    traffic.finish(&mut aegis.written).await;
+    aegis.assert_nothing_missing("after the roll").await;
     assert_output(
         &rolled,
         0,
@@ -46,53 +46,53 @@ async fn roll_and_rollback_lose_only_what_was_accepted() {
         ],
     );
 
-    let traffic = scene.traffic(&STORED_MODELS, 3000);
+    let traffic = aegis.traffic(&STORED_MODELS, 3000);
     assert_output(
-        &scene.roll_back(&[]).await,
+        &aegis.roll_back(&[]).await,
         NEEDS_OPERATOR,
         &[
             "changes to documents since the roll",
             "add --accept-loss documents",
         ],
     );
-    let rolled_back = scene.roll_back(&["--accept-loss", "documents"]).await;
-    traffic.finish(&mut scene.written).await;
-    scene
+    let rolled_back = aegis.roll_back(&["--accept-loss", "documents"]).await;
+    traffic.finish(&mut aegis.written).await;
+    aegis
         .written
         .insert(Model::Documents, documents_before_roll);
-    scene.assert_nothing_missing("after the rollback").await;
+    aegis.assert_nothing_missing("after the rollback").await;
     assert_output(&rolled_back, 0, &["restored documents", "on 0.2.6"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_without_secrets_needs_no_flag_even_if_daemons_are_killed() {
-    let Some(mut scene) = Scene::new(&[Model::Documents]).await else {
+    let Some(mut aegis) = AegisCluster::new(&[Model::Documents]).await else {
         return;
     };
-    let traffic = scene.traffic(&[Model::Sql, Model::Keys], 1000);
-    assert_output(&scene.roll(&["--detach"]).await, 0, &[]);
-    scene
+    let traffic = aegis.traffic(&[Model::Sql, Model::Keys], 1000);
+    assert_output(&aegis.roll(&["--detach"]).await, 0, &[]);
+    aegis
         .kill_daemon_at("database-data/.aegis-updates-copies/scratch")
         .await;
     // The start lock exists from the swap until the start.
-    scene
+    aegis
         .kill_daemon_at("database.locked-by-aegis-updates")
         .await;
-    scene
+    aegis
         .kill_daemon_at("updater/data-checks/writes/release")
         .await;
     assert_output(
-        &typed(&scene.cluster, "n1", &["watch", "p-1"]).await,
+        &run_cli(&aegis.cluster, "n1", &["watch", "p-1"]).await,
         0,
         &["stored and replayed"],
     );
-    let rolled_back = scene.roll_back(&[]).await;
-    traffic.finish(&mut scene.written).await;
-    scene
+    let rolled_back = aegis.roll_back(&[]).await;
+    traffic.finish(&mut aegis.written).await;
+    aegis
         .assert_nothing_missing("after roll and rollback")
         .await;
     assert_output(&rolled_back, 0, &["restored documents", "on 0.2.6"]);
-    for host in &scene.cluster.hosts {
+    for host in &aegis.cluster.hosts {
         assert!(
             !host
                 .database_dir()
@@ -104,15 +104,15 @@ async fn cluster_without_secrets_needs_no_flag_even_if_daemons_are_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_writes_survive_a_release_that_crashes() {
-    let Some(mut scene) = Scene::new(&[Model::Documents]).await else {
+    let Some(mut aegis) = AegisCluster::new(&[Model::Documents]).await else {
         return;
     };
     let recipe = Recipe::faulty(NEW, "crash-at-start");
-    scene.new = scene.cluster.publish(&recipe, "crashing").await.unwrap();
-    let traffic = scene.traffic(&STORED_MODELS, 1000);
-    let failed = scene.roll(&["--skip-rehearsal"]).await;
-    traffic.finish(&mut scene.written).await;
-    scene
+    aegis.new = aegis.cluster.publish(&recipe, "crashing").await.unwrap();
+    let traffic = aegis.traffic(&STORED_MODELS, 1000);
+    let failed = aegis.roll(&["--skip-rehearsal"]).await;
+    traffic.finish(&mut aegis.written).await;
+    aegis
         .assert_nothing_missing("after the automatic rollback")
         .await;
     assert_output(&failed, ROLLED_BACK, &["stored and replayed"]);
@@ -120,11 +120,11 @@ async fn stored_writes_survive_a_release_that_crashes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_with_users_is_checked_and_needs_no_listener() {
-    let Some(mut scene) = Scene::new(&[Model::Keys, Model::Documents]).await else {
+    let Some(mut aegis) = AegisCluster::new(&[Model::Keys, Model::Documents]).await else {
         return;
     };
     let (user, password) = ("admin", "Correct-Horse-9-Battery");
-    let credentials = scene.cluster.directory().join("credentials");
+    let credentials = aegis.cluster.directory().join("credentials");
     fs::write(&credentials, format!("{user}\n{password}\n")).unwrap();
     let lines = format!(
         "credentials_file = {credentials:?}\n[database.environment]\nAEGIS_ADMIN_USERNAME = {user:?}\nAEGIS_ADMIN_PASSWORD = {password:?}"
@@ -132,27 +132,27 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
     // A node with users cannot join peers that have none yet.
     let own_health = |_: &_| r#"rejoin_evidence = "self""#.to_owned();
     stage::configure(
-        &mut scene.cluster,
+        &mut aegis.cluster,
         r#"rejoin_evidence = "peers""#,
         own_health,
     )
     .await;
-    stage::configure(&mut scene.cluster, "[database.environment]", |_| {
+    stage::configure(&mut aegis.cluster, "[database.environment]", |_| {
         lines.clone()
     })
     .await;
-    let restart = [&["--yes", "restart"], &HASTE[..]].concat();
+    let restart = [&["--yes", "restart"], &FAST_ROLL_FLAGS[..]].concat();
     // It is refused with status 3 until every host has reported its database.
-    let restarted = wait_for(PATIENCE * 3, "the restart is accepted", async || {
-        Some(typed(&scene.cluster, "n1", &restart).await)
+    let restarted = wait_for(WAIT_TIMEOUT * 3, "the restart is accepted", async || {
+        Some(run_cli(&aegis.cluster, "n1", &restart).await)
             .filter(|output| output.status.code() != Some(3))
     });
     assert_output(&restarted.await, 0, &[]);
 
     let login = json!({ "username": user, "password": password });
-    let sessions = Some(Sessions::new(scene.cluster.databases(), login).into());
+    let sessions = Some(Sessions::new(aegis.cluster.databases(), login).into());
     let client = Client {
-        address: scene.balancer.address().to_string(),
+        address: aegis.balancer.address().to_string(),
         token: None,
         sessions,
     };
@@ -163,13 +163,13 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
         1000,
     );
     assert_output(
-        &scene.roll(&[]).await,
+        &aegis.roll(&[]).await,
         0,
         &["replicates nothing", "a rollback would lose"],
     );
-    assert_output(&scene.roll_back(&[]).await, 0, &["restored documents"]);
-    traffic.finish(&mut scene.written).await;
-    for node in &mut scene.nodes {
+    assert_output(&aegis.roll_back(&[]).await, 0, &["restored documents"]);
+    traffic.finish(&mut aegis.written).await;
+    for node in &mut aegis.nodes {
         let session = node
             .post(
                 "auth/login",
@@ -178,5 +178,5 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
             .await;
         node.token = session.unwrap()["token"].as_str().map(str::to_owned);
     }
-    scene.assert_nothing_missing("with users").await;
+    aegis.assert_nothing_missing("with users").await;
 }

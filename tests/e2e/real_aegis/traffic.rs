@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_http_client as outgoing;
-use aegis_updates_http_client::Trust;
+use aegis_updates_http_client::TlsTrust;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
@@ -50,7 +50,7 @@ impl Client {
         path: &str,
         body: Option<Value>,
     ) -> Result<Value, String> {
-        let client = outgoing::builder(Trust::Nobody).build().unwrap();
+        let client = outgoing::builder(TlsTrust::NoCertificates).build().unwrap();
         let mut request = client.request(method, format!("http://{}/api/v1/{path}", self.address));
         request = request
             .header("x-forwarded-for", "192.0.2.9")

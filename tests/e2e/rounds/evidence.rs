@@ -2,49 +2,49 @@
 
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::releases::Release;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
-use aegis_updates_testbed::tape::{FORMAT, Header, Line, Tape, Traffic};
+use aegis_updates_testbed::tape::{FORMAT, Header, Trace, TraceEvent, Traffic};
 
-use super::ground::{Ground, TIMINGS};
-use super::play::{REST_WITHIN, Watchers};
+use super::ground::{FaultCluster, TIMINGS};
+use super::play::{Monitors, SETTLE_TIMEOUT};
 
 /// Stops the monitors, reads back the acknowledged writes, and builds the trace.
 pub async fn gather(
-    ground: &Ground,
-    watchers: Watchers,
-    lines: Vec<Line>,
+    test_cluster: &FaultCluster,
+    monitors: Monitors,
+    lines: Vec<TraceEvent>,
     installed: &Release,
-) -> Tape {
-    let sent = watchers.load.sent();
-    let more = async || watchers.load.sent() > sent + 50;
-    wait_until(PATIENCE, "the load went on", more).await;
-    let log = watchers.load.finish().await;
-    drop(watchers.front);
-    let back = read_back(&log.acknowledged, &ground.cluster.databases()).await;
-    let traffic = Traffic::of(&log, &back);
-    let mut journal = watchers.journal;
+) -> Trace {
+    let sent = monitors.load.sent();
+    let more = async || monitors.load.sent() > sent + 50;
+    wait_until(WAIT_TIMEOUT, "the load went on", more).await;
+    let log = monitors.load.finish().await;
+    drop(monitors.front);
+    let back = read_back(&log.acknowledged, &test_cluster.cluster.databases()).await;
+    let traffic = Traffic::summarize(&log, &back);
+    let mut journal = monitors.journal;
     // If this read fails, the records read earlier are still used.
-    let _ = journal.read_on().await;
-    let seen = watchers.observer.finish().await;
-    let mut tape = Tape {
+    let _ = journal.fetch_new().await;
+    let seen = monitors.observer.finish().await;
+    let mut tape = Trace {
         header: Header {
             format: FORMAT,
             cluster: "three daemons beside reference nodes".to_owned(),
-            nodes: ground.cluster.names(),
+            nodes: test_cluster.cluster.names(),
             max_unavailable: 1,
             quorum_loss_grace_ms: TIMINGS.quorum_loss_grace.0,
-            rest_within_ms: u64::try_from(REST_WITHIN.as_millis()).unwrap(),
+            rest_within_ms: u64::try_from(SETTLE_TIMEOUT.as_millis()).unwrap(),
             installed: installed.sha256.clone(),
-            from_ms: watchers.from_ms,
-            to_ms: ground.cluster.tools.clock.now_ms(),
+            from_ms: monitors.from_ms,
+            to_ms: test_cluster.cluster.tools.clock.now_ms(),
         },
-        lines,
+        events: lines,
     };
     tape.add_facts(&journal.records);
-    tape.add_seen(&seen);
-    let paths = watchers.install.finish().into_iter().map(Line::Path);
-    tape.lines.extend(paths);
-    tape.lines.push(Line::Traffic(traffic));
+    tape.add_observations(&seen);
+    let paths = monitors.install.finish().into_iter().map(TraceEvent::Path);
+    tape.events.extend(paths);
+    tape.events.push(TraceEvent::Traffic(traffic));
     tape
 }

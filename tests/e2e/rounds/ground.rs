@@ -13,19 +13,19 @@ use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::timings::Timings;
 
-use super::links::{Door, Links};
+use super::links::{Links, Proxy};
 
-pub struct Ground {
+pub struct FaultCluster {
     pub cluster: Cluster,
     pub links: Links,
     /// How often a daemon exited on its own and was restarted, as systemd would do.
     pub restarts: u32,
     /// An extra host that is prepared to join.
-    pub guest: Option<Host>,
-    doors: Vec<Door>,
+    pub extra_host: Option<Host>,
+    proxies: Vec<Proxy>,
 }
 
-pub const GUEST: &str = "n4";
+pub const EXTRA_HOST: &str = "n4";
 
 /// Longer than the demo's timings where a busy machine could fail a good release or make the
 /// balancer miss a drain.
@@ -50,67 +50,69 @@ pub fn tools() -> Tools {
     }
 }
 
-impl Ground {
+impl FaultCluster {
     pub async fn new(timings: Timings) -> Self {
         let tools = Tools { timings, ..tools() };
         let links = Links::default();
-        let mut doors = Vec::new();
-        let installed = Recipe::sound("1.0.0");
-        let formed = Cluster::form_wired(tools, &installed, |host| {
-            let door = links.door(&host.name, host.ports.members.socket());
-            host.advertised = Some(door.address.to_string());
-            doors.push(door);
+        let mut proxies = Vec::new();
+        let installed = Recipe::healthy("1.0.0");
+        let formed = Cluster::form_customized(tools, &installed, |host| {
+            let proxy = links.start_proxy(&host.name, host.ports.members.socket());
+            host.advertised = Some(proxy.address.to_string());
+            proxies.push(proxy);
             Ok(())
         });
         let cluster = formed.await.unwrap();
-        let ground = Self {
+        let test_cluster = Self {
             links,
-            doors,
-            ..Self::without_doors(cluster)
+            proxies,
+            ..Self::without_proxies(cluster)
         };
-        ground.know();
-        ground
+        test_cluster.refresh_pids();
+        test_cluster
     }
 
     /// Wraps a cluster whose members connect to each other directly.
-    pub fn without_doors(cluster: Cluster) -> Self {
+    pub fn without_proxies(cluster: Cluster) -> Self {
         Self {
             cluster,
             links: Links::default(),
             restarts: 0,
-            guest: None,
-            doors: Vec::new(),
+            extra_host: None,
+            proxies: Vec::new(),
         }
     }
 
     /// Gives the proxies the daemons' current PIDs, by which they identify a connection's sender.
-    pub fn know(&self) {
+    pub fn refresh_pids(&self) {
         let hosts = self.cluster.hosts.iter();
         let pids = hosts.filter_map(|host| Some((host.name.clone(), host.daemon_pid()?)));
-        self.links.know(pids.collect::<BTreeMap<_, _>>());
+        self.links.set_pids(pids.collect::<BTreeMap<_, _>>());
     }
 
     /// Prepares an extra host, with a proxy and the release that the other hosts run.
-    pub async fn invite(&mut self) {
+    pub async fn prepare_extra_host(&mut self) {
         let cluster = &self.cluster;
         // Remove what an earlier round left behind.
-        let _ = std::fs::remove_dir_all(cluster.directory().join(GUEST));
-        let mut host = Host::new(cluster.directory(), GUEST).unwrap();
-        let door = self.links.door(GUEST, host.ports.members.socket());
-        host.advertised = Some(door.address.to_string());
-        self.doors.push(door);
+        let _ = std::fs::remove_dir_all(cluster.directory().join(EXTRA_HOST));
+        let mut host = Host::new(cluster.directory(), EXTRA_HOST).unwrap();
+        let proxy = self
+            .links
+            .start_proxy(EXTRA_HOST, host.ports.members.socket());
+        host.advertised = Some(proxy.address.to_string());
+        self.proxies.push(proxy);
         let peers: Vec<String> = cluster.databases().into_values().collect();
         let origin = cluster.origin.as_ref().unwrap().url("");
         host.configure(&cluster.tools.timings, &peers, &origin)
             .unwrap();
         let copied = cluster.installed.copy(&host.install_path()).await;
         copied.unwrap();
-        self.guest = Some(host);
+        self.extra_host = Some(host);
     }
 
     /// Returns the hosts to observe: the members and the extra host.
-    pub fn looked_at(&self) -> impl Iterator<Item = &Host> {
-        self.cluster.hosts.iter().chain(&self.guest)
+    pub fn observed_hosts(&self) -> impl Iterator<Item = &Host> {
+        self.cluster.hosts.iter().chain(&self.extra_host)
     }
 
     pub fn api(&self) -> &Api {
@@ -124,7 +126,7 @@ impl Ground {
 
     pub async fn start(&mut self, name: &str) {
         self.cluster.start_daemon(name).unwrap();
-        self.know();
+        self.refresh_pids();
     }
 
     /// Starts a daemon with additional environment variables.
@@ -132,13 +134,13 @@ impl Ground {
         let mut command = self.cluster.tools.command();
         command.envs(environment.iter().map(|(name, value)| (name, value)));
         self.cluster.host_mut(name).unwrap().start(command).unwrap();
-        self.know();
+        self.refresh_pids();
     }
 
     /// Restarts the daemons that exited on their own, as systemd would.
-    pub async fn restart_ended(&mut self) {
+    pub async fn restart_exited(&mut self) {
         for name in self.cluster.names() {
-            let ended = self.cluster.host_mut(&name).unwrap().ended();
+            let ended = self.cluster.host_mut(&name).unwrap().unexpected_exit();
             if let Some(why) = ended {
                 println!("  {why}");
                 self.kill(&name).await;

@@ -17,9 +17,9 @@ use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
 /// How often a blocked link checks whether it has been healed.
-const LAP: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A connection older than this is assumed to be long-lived.
-const LASTS: Duration = Duration::from_secs(1);
+const LONG_LIVED_AGE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 struct Rules {
@@ -40,12 +40,12 @@ pub struct Links {
 
 /// The proxy of one member. Dropping it closes its listener and connections.
 #[derive(Debug)]
-pub struct Door {
+pub struct Proxy {
     pub address: SocketAddr,
     task: JoinHandle<()>,
 }
 
-impl Drop for Door {
+impl Drop for Proxy {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -53,7 +53,7 @@ impl Drop for Door {
 
 impl Links {
     /// Starts a proxy for the member `to`, which listens at `behind`.
-    pub fn door(&self, to: &str, behind: SocketAddr) -> Door {
+    pub fn start_proxy(&self, to: &str, behind: SocketAddr) -> Proxy {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
@@ -69,14 +69,14 @@ impl Links {
                     from: Arc::default(),
                     peer: from,
                 };
-                links_through.spawn(link.carry(stream, behind));
+                links_through.spawn(link.relay(stream, behind));
                 while links_through.try_join_next().is_some() {}
             }
         });
-        Door { address, task }
+        Proxy { address, task }
     }
 
-    pub fn know(&self, pids: BTreeMap<String, u32>) {
+    pub fn set_pids(&self, pids: BTreeMap<String, u32>) {
         self.rules().pids = pids;
     }
 
@@ -116,7 +116,7 @@ struct Link {
 }
 
 impl Link {
-    async fn carry(self, near: TcpStream, behind: SocketAddr) {
+    async fn relay(self, near: TcpStream, behind: SocketAddr) {
         let broken = self.links.rules().broken;
         let Ok(far) = TcpStream::connect(behind).await else {
             return;
@@ -128,14 +128,14 @@ impl Link {
         let (near_in, near_out) = near.into_split();
         let (far_in, far_out) = far.into_split();
         tokio::select! {
-            () = self.pass(near_in, far_out, true) => {}
-            () = self.pass(far_in, near_out, false) => {}
+            () = self.forward(near_in, far_out, true) => {}
+            () = self.forward(far_in, near_out, false) => {}
             () = self.until_broken(broken) => {}
         }
     }
 
     /// Copies bytes in one direction. `inward` means from the peer to the proxied member.
-    async fn pass(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, inward: bool) {
+    async fn forward(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, inward: bool) {
         let mut buffer = vec![0; 64 * 1024];
         loop {
             let Ok(count @ 1..) = from.read(&mut buffer).await else {
@@ -146,7 +146,7 @@ impl Link {
                 sleep(delay).await;
             }
             while self.is_cut(inward).await {
-                sleep(LAP).await;
+                sleep(POLL_INTERVAL).await;
             }
             if to.write_all(&buffer[..count]).await.is_err() {
                 return;
@@ -155,16 +155,16 @@ impl Link {
     }
 
     async fn until_broken(&self, broken: u64) {
-        let (mut looked_among, since) = (BTreeMap::new(), Instant::now());
+        let (mut searched_pids, since) = (BTreeMap::new(), Instant::now());
         while self.links.rules().broken == broken {
             // Identify the sender in advance. Doing it during a partition would delay responses on
             // links that are not blocked.
             let pids = self.links.rules().pids.clone();
-            if pids != looked_among && since.elapsed() > LASTS {
+            if pids != searched_pids && since.elapsed() > LONG_LIVED_AGE {
                 self.sender().await;
-                looked_among = pids;
+                searched_pids = pids;
             }
-            sleep(LAP * 5).await;
+            sleep(POLL_INTERVAL * 5).await;
         }
     }
 
@@ -219,12 +219,12 @@ fn owner(port: u16, pids: &BTreeMap<String, u32>) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_that_is_cut_one_way_lets_the_other_through_and_heals() {
+async fn one_way_cut_blocks_one_direction_until_healed() {
     let behind = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let links = Links::default();
-    let door = links.door("b", behind.local_addr().unwrap());
-    links.know(BTreeMap::from([("a".to_owned(), std::process::id())]));
-    let mut near = TcpStream::connect(door.address).await.unwrap();
+    let proxy = links.start_proxy("b", behind.local_addr().unwrap());
+    links.set_pids(BTreeMap::from([("a".to_owned(), std::process::id())]));
+    let mut near = TcpStream::connect(proxy.address).await.unwrap();
     let (mut far, _) = behind.accept().await.unwrap();
     let mut byte = [0];
     links.cut([("a".to_owned(), "b".to_owned())]);

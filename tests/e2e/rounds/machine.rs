@@ -10,9 +10,9 @@ use aegis_updates_testbed::support::strace::Strace;
 use rustix::process::geteuid;
 use tokio::time::sleep;
 
-use super::ground::Ground;
-use super::script::Trouble;
-use super::strike::answers;
+use super::ground::FaultCluster;
+use super::script::FaultKind;
+use super::strike::wait_for_api;
 
 /// The strace option that delays each sync, in microseconds.
 const SYNCS_STALL: &str = "inject=fsync,fdatasync:delay_enter=1500000";
@@ -25,18 +25,18 @@ const BETWEEN_JUMPS: Duration = Duration::from_millis(2_000);
 pub const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 
 /// Returns the tool or privilege that the fault needs and this machine lacks, if any.
-pub fn lacks(trouble: Trouble) -> Option<&'static str> {
-    match trouble {
-        Trouble::Stall if !strace::is_here() => Some("strace"),
-        Trouble::ReadOnly if !geteuid().is_root() => Some("root"),
-        Trouble::Clock if !Path::new(FAKETIME).exists() => Some("libfaketime"),
+pub fn missing_requirement(fault: FaultKind) -> Option<&'static str> {
+    match fault {
+        FaultKind::Stall if !strace::is_available() => Some("strace"),
+        FaultKind::ReadOnly if !geteuid().is_root() => Some("root"),
+        FaultKind::Clock if !Path::new(FAKETIME).exists() => Some("libfaketime"),
         _ => None,
     }
 }
 
 /// Delays every sync of the daemon for a while.
-pub async fn stall(ground: &Ground, name: &str) {
-    let host = ground.cluster.host(name).unwrap();
+pub async fn stall_syncs(test_cluster: &FaultCluster, name: &str) {
+    let host = test_cluster.cluster.host(name).unwrap();
     let Some(pid) = host.daemon_pid() else {
         return;
     };
@@ -46,13 +46,13 @@ pub async fn stall(ground: &Ground, name: &str) {
         return;
     };
     sleep(STALLED).await;
-    strace.end().await;
+    strace.detach().await;
 }
 
 /// A read-only bind mount of a directory over itself. Dropping it unmounts it.
-struct Over(PathBuf);
+struct ReadOnlyMount(PathBuf);
 
-impl Over {
+impl ReadOnlyMount {
     /// Retries, because the read-only remount fails if a file was opened for writing after the bind
     /// mount.
     fn mount(directory: &Path) -> Result<Self, String> {
@@ -60,10 +60,10 @@ impl Over {
         let mut tries = 0;
         loop {
             mount(&["--bind", path, path])?;
-            let over = Self(directory.to_owned());
+            let guard = Self(directory.to_owned());
             tries += 1;
             match mount(&["-o", "remount,ro,bind", path]) {
-                Ok(()) => return Ok(over),
+                Ok(()) => return Ok(guard),
                 Err(why) if tries == MOUNTS_MAX => return Err(why),
                 Err(_) => {}
             }
@@ -71,7 +71,7 @@ impl Over {
     }
 }
 
-impl Drop for Over {
+impl Drop for ReadOnlyMount {
     fn drop(&mut self) {
         // Unmount lazily, so that files opened through the mount stay open.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
@@ -84,43 +84,53 @@ fn mount(arguments: &[&str]) -> Result<(), String> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(format!("mount {arguments:?}: {said}"))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(format!("mount {arguments:?}: {stderr}"))
 }
 
 /// Makes the daemon's data directory read-only for a while. The daemon can still write to files
 /// that are already open. If it exits on a failed write, it is restarted once the directory is
 /// writable again.
-pub async fn read_only(ground: &mut Ground, name: &str) -> Result<(), String> {
-    let data = ground.cluster.host(name).unwrap().directory.join("updater");
-    let over = Over::mount(&data)?;
+pub async fn read_only(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    let data = test_cluster
+        .cluster
+        .host(name)
+        .unwrap()
+        .directory
+        .join("updater");
+    let guard = ReadOnlyMount::mount(&data)?;
     sleep(READ_ONLY).await;
-    drop(over);
-    ground.restart_ended().await;
-    answers(ground, name).await
+    drop(guard);
+    test_cluster.restart_exited().await;
+    wait_for_api(test_cluster, name).await
 }
 
 /// Runs the daemon under libfaketime, and makes its wall clock jump several times.
-pub async fn clock(ground: &mut Ground, name: &str) -> Result<(), String> {
-    let offset = ground.cluster.host(name).unwrap().directory.join("offset");
+pub async fn jump_clock(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    let offset = test_cluster
+        .cluster
+        .host(name)
+        .unwrap()
+        .directory
+        .join("offset");
     let jump = |to: &str| fs::write(&offset, to).unwrap();
     jump("+0");
-    ground.kill(name).await;
+    test_cluster.kill(name).await;
     let environment = [
         ("LD_PRELOAD", FAKETIME.to_owned()),
         ("FAKETIME_TIMESTAMP_FILE", offset.display().to_string()),
         ("FAKETIME_NO_CACHE", "1".to_owned()),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
     ];
-    ground.start_with(name, &environment).await;
-    answers(ground, name).await?;
+    test_cluster.start_with(name, &environment).await;
+    wait_for_api(test_cluster, name).await?;
     for offset in JUMPS {
         jump(offset);
         sleep(BETWEEN_JUMPS).await;
     }
-    ground.restart_ended().await;
-    answers(ground, name).await?;
-    ground.kill(name).await;
-    ground.start(name).await;
-    answers(ground, name).await
+    test_cluster.restart_exited().await;
+    wait_for_api(test_cluster, name).await?;
+    test_cluster.kill(name).await;
+    test_cluster.start(name).await;
+    wait_for_api(test_cluster, name).await
 }

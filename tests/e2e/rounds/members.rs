@@ -6,62 +6,72 @@ use std::fs;
 use std::time::Duration;
 
 use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_testbed::cluster::end::end_all_below;
+use aegis_updates_testbed::cluster::end::kill_processes_under;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::ground::{GUEST, Ground};
-use super::play::REST_WITHIN;
-use super::strike::answers;
+use super::ground::{EXTRA_HOST, FaultCluster};
+use super::play::SETTLE_TIMEOUT;
+use super::strike::wait_for_api;
 
-const LAP: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a removed host runs under its old ID. Several times the longest election timeout.
-const UNDER_OLD_ID: Duration = Duration::from_secs(8);
+const OLD_ID_RUN_TIME: Duration = Duration::from_secs(8);
 /// The error that a member returns to a non-member.
-const REFUSED: &str = "not a member of this cluster; if this host was removed";
+const NOT_A_MEMBER: &str = "not a member of this cluster; if this host was removed";
 /// The exit status of `serve` if its store must not be used.
-const STORAGE: &str = "exit status: 70";
+const STORAGE_EXIT: &str = "exit status: 70";
 
 /// Joins the extra host, and waits until its daemon responds. The cluster adds it later, when no
 /// node holds a slot of the disruption budget.
-pub async fn added(ground: &mut Ground) -> Result<(), String> {
-    let guest = ground.guest.take().ok_or("nobody was invited")?;
-    ground.cluster.hosts.push(guest);
-    join(ground, GUEST).await?;
-    ground.start(GUEST).await;
-    answers(ground, GUEST).await
+pub async fn add_extra_host(test_cluster: &mut FaultCluster) -> Result<(), String> {
+    let guest = test_cluster.extra_host.take().ok_or("nobody was invited")?;
+    test_cluster.cluster.hosts.push(guest);
+    join(test_cluster, EXTRA_HOST).await?;
+    test_cluster.start(EXTRA_HOST).await;
+    wait_for_api(test_cluster, EXTRA_HOST).await
 }
 
 /// Waits until the extra host is a learner, then removes it and kills its processes.
-pub async fn leave(ground: &mut Ground) -> Result<(), String> {
-    let taken_in = granted(async || {
-        let learners = count(ground, "learners").await?;
-        let word = format!("{GUEST} was not taken in: {learners} learners");
-        (learners == 1).then_some(()).ok_or(word)
+pub async fn remove_extra_host(test_cluster: &mut FaultCluster) -> Result<(), String> {
+    let taken_in = retry_until_ok(async || {
+        let learners = count(test_cluster, "learners").await?;
+        let message = format!("{EXTRA_HOST} was not taken in: {learners} learners");
+        (learners == 1).then_some(()).ok_or(message)
     });
     taken_in.await?;
-    remove(ground, GUEST).await?;
-    ground.kill(GUEST).await;
-    let host = ground.cluster.host(GUEST).map_err(|why| why.to_string())?;
-    end_all_below(&host.directory);
-    ground.cluster.hosts.retain(|host| host.name != GUEST);
-    ground.know();
+    remove(test_cluster, EXTRA_HOST).await?;
+    test_cluster.kill(EXTRA_HOST).await;
+    let host = test_cluster
+        .cluster
+        .host(EXTRA_HOST)
+        .map_err(|why| why.to_string())?;
+    kill_processes_under(&host.directory);
+    test_cluster
+        .cluster
+        .hosts
+        .retain(|host| host.name != EXTRA_HOST);
+    test_cluster.refresh_pids();
     Ok(())
 }
 
 /// Chooses the node to remove. It is never the node being updated or the first host, which holds
 /// the CA key. The leader is the last choice; it transfers leadership when it is stopped or
 /// removed.
-pub fn leaver(ground: &Ground, in_hand: &str, leads: Option<&str>) -> String {
-    let names = ground.cluster.names();
+pub fn choose_node_to_remove(
+    test_cluster: &FaultCluster,
+    updating: &str,
+    leads: Option<&str>,
+) -> String {
+    let names = test_cluster.cluster.names();
     let mut free: Vec<String> = names
         .into_iter()
         .skip(1)
-        .filter(|name| name != in_hand)
+        .filter(|name| name != updating)
         .collect();
     free.sort_by_key(|name| Some(name.as_str()) == leads);
     free.swap_remove(0)
@@ -69,64 +79,74 @@ pub fn leaver(ground: &Ground, in_hand: &str, leads: Option<&str>) -> String {
 
 /// Removes a running member as soon as the cluster allows it, and rejoins it. Returns the time of
 /// the removal.
-pub async fn removed(ground: &mut Ground, observer: &Observer, name: &str) -> Result<u64, String> {
-    remove(ground, name).await?;
-    let from_ms = ground.cluster.tools.clock.now_ms();
-    anew(ground, observer, name).await?;
+pub async fn remove_and_rejoin(
+    test_cluster: &mut FaultCluster,
+    observer: &Observer,
+    name: &str,
+) -> Result<u64, String> {
+    remove(test_cluster, name).await?;
+    let from_ms = test_cluster.cluster.tools.clock.now_ms();
+    rejoin(test_cluster, observer, name).await?;
     Ok(from_ms)
 }
 
 /// Stops and removes a member, checks that it is rejected with its old data directory, and rejoins
 /// it.
-pub async fn old_id(ground: &mut Ground, observer: &Observer, name: &str) -> Result<(), String> {
-    let stopped = ground.cluster.host_mut(name).unwrap().stop().await;
+pub async fn restart_removed_and_rejoin(
+    test_cluster: &mut FaultCluster,
+    observer: &Observer,
+    name: &str,
+) -> Result<(), String> {
+    let stopped = test_cluster.cluster.host_mut(name).unwrap().stop().await;
     stopped.map_err(|why| why.to_string())?;
-    remove(ground, name).await?;
-    let refused = under_old_id(ground, name).await;
-    anew(ground, observer, name).await?;
+    remove(test_cluster, name).await?;
+    let refused = check_old_id_rejected(test_cluster, name).await;
+    rejoin(test_cluster, observer, name).await?;
     refused
 }
 
 /// Starts a removed member. Checks that it logs the rejection, serves no cluster reads, and changes
 /// neither the membership nor the leader.
-async fn under_old_id(ground: &mut Ground, name: &str) -> Result<(), String> {
-    let log = ground.cluster.host(name).unwrap().daemon_log();
-    let said_before = fs::read_to_string(&log).unwrap_or_default().len();
-    let mut journal = Journal::new(ground.api().clone());
-    journal.read_on().await.map_err(|why| why.to_string())?;
+async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    let log = test_cluster.cluster.host(name).unwrap().daemon_log();
+    let log_offset = fs::read_to_string(&log).unwrap_or_default().len();
+    let mut journal = Journal::new(test_cluster.api().clone());
+    journal.fetch_new().await.map_err(|why| why.to_string())?;
     let begin = journal.records.len();
-    let before = members(ground).await?;
-    ground.start(name).await;
-    sleep(UNDER_OLD_ID).await;
-    let after = members(ground).await?;
+    let before = members(test_cluster).await?;
+    test_cluster.start(name).await;
+    sleep(OLD_ID_RUN_TIME).await;
+    let after = members(test_cluster).await?;
     if before != after {
         return Err(format!(
             "{name} under its old id: {before:?} became {after:?}"
         ));
     }
-    let said = fs::read_to_string(&log).unwrap_or_default();
-    let said = said.get(said_before..).unwrap_or_default();
-    if !said.contains(REFUSED) {
+    let text = fs::read_to_string(&log).unwrap_or_default();
+    let text = text.get(log_offset..).unwrap_or_default();
+    if !text.contains(NOT_A_MEMBER) {
         return Err(format!("{name} was not told that it is no member"));
     }
-    let host = ground.cluster.host_mut(name).unwrap();
-    if let Some(ended) = host.ended() {
-        return if ended.contains(STORAGE) {
+    let host = test_cluster.cluster.host_mut(name).unwrap();
+    if let Some(ended) = host.unexpected_exit() {
+        return if ended.contains(STORAGE_EXIT) {
             Ok(())
         } else {
             Err(ended)
         };
     }
     let member = host.ports.api.address();
-    let asked = ground.api().at(&member, "GET", "/cluster", None, None);
-    if let Ok(answer) = asked.await
-        && answer.status.is_success()
+    let request = test_cluster
+        .api()
+        .request(&member, "GET", "/cluster", None, None);
+    if let Ok(response) = request.await
+        && response.status.is_success()
     {
-        return Err(format!("{name} is no member, and said {}", answer.body));
+        return Err(format!("{name} is no member, and said {}", response.body));
     }
-    granted(async || {
-        journal.read_on().await.map_err(|why| why.to_string())?;
-        moved_for_nothing(&journal, begin).map_or(Ok(()), Err)
+    retry_until_ok(async || {
+        journal.fetch_new().await.map_err(|why| why.to_string())?;
+        unexpected_election(&journal, begin).map_or(Ok(()), Err)
     })
     .await
     .map_err(|why| format!("{name} under its old id: {why}"))
@@ -134,7 +154,7 @@ async fn under_old_id(ground: &mut Ground, name: &str) -> Result<(), String> {
 
 /// Describes a term opened since `begin` for any reason other than a leadership transfer before the
 /// leader's own update.
-fn moved_for_nothing(journal: &Journal, begin: usize) -> Option<String> {
+fn unexpected_election(journal: &Journal, begin: usize) -> Option<String> {
     let since = || journal.records[begin..].iter();
     let opened = since().filter(|record| matches!(record.fact, Fact::TermOpened { .. }));
     opened
@@ -153,32 +173,42 @@ fn moved_for_nothing(journal: &Journal, begin: usize) -> Option<String> {
 
 /// Kills the host's processes, deletes its data directory, joins it as a new member, and waits
 /// until it is a voter.
-async fn anew(ground: &mut Ground, observer: &Observer, name: &str) -> Result<(), String> {
-    ground.kill(name).await;
-    let host = ground.cluster.host(name).unwrap();
-    end_all_below(&host.directory);
+async fn rejoin(
+    test_cluster: &mut FaultCluster,
+    observer: &Observer,
+    name: &str,
+) -> Result<(), String> {
+    test_cluster.kill(name).await;
+    let host = test_cluster.cluster.host(name).unwrap();
+    kill_processes_under(&host.directory);
     let data = host.directory.join("updater");
     fs::remove_dir_all(&data).map_err(|why| format!("{}: {why}", data.display()))?;
-    join(ground, name).await?;
-    ground.start(name).await;
-    answers(ground, name).await?;
-    let votes = granted(async || {
-        let voters = count(ground, "voters").await?;
-        let word = format!("{name} joined anew, and {voters} vote");
-        (voters == ground.cluster.hosts.len())
+    join(test_cluster, name).await?;
+    test_cluster.start(name).await;
+    wait_for_api(test_cluster, name).await?;
+    let votes = retry_until_ok(async || {
+        let voters = count(test_cluster, "voters").await?;
+        let message = format!("{name} joined anew, and {voters} vote");
+        (voters == test_cluster.cluster.hosts.len())
             .then_some(())
-            .ok_or(word)
+            .ok_or(message)
     });
     votes.await?;
-    stage::all_healthy(&ground.cluster, observer).await;
+    stage::wait_all_healthy(&test_cluster.cluster, observer).await;
     Ok(())
 }
 
-async fn join(ground: &Ground, name: &str) -> Result<(), String> {
-    let host = ground.cluster.host(name).map_err(|why| why.to_string())?;
-    let key = format!("join-{name}-{}", ground.cluster.tools.clock.now_ms());
+async fn join(test_cluster: &FaultCluster, name: &str) -> Result<(), String> {
+    let host = test_cluster
+        .cluster
+        .host(name)
+        .map_err(|why| why.to_string())?;
+    let key = format!("join-{name}-{}", test_cluster.cluster.tools.clock.now_ms());
     let path = "/cluster/join-tokens";
-    let token = ground.api().post(path, &json!({}), &key, PATIENCE).await;
+    let token = test_cluster
+        .api()
+        .post(path, &json!({}), &key, WAIT_TIMEOUT)
+        .await;
     let token = token.map_err(|why| why.to_string())?;
     let secret = token["secret"].as_str().ok_or("no join token was given")?;
     let file = host.directory.join("join-token");
@@ -194,66 +224,74 @@ async fn join(ground: &Ground, name: &str) -> Result<(), String> {
         &file,
     ];
     // The same host may retry with the same token.
-    granted(async || {
-        let output = host.run(ground.cluster.tools.command(), &arguments).await;
+    retry_until_ok(async || {
+        let output = host
+            .run(test_cluster.cluster.tools.command(), &arguments)
+            .await;
         let output = output.map_err(|why| why.to_string())?;
-        let said = String::from_utf8_lossy(&output.stderr);
+        let text = String::from_utf8_lossy(&output.stderr);
         output.status.success().then_some(()).ok_or_else(|| {
             let status = output.status;
-            format!("{name} does not join: {status}, {said}")
+            format!("{name} does not join: {status}, {text}")
         })
     })
     .await
 }
 
 /// Asks another member to remove the node, and retries until that succeeds.
-async fn remove(ground: &Ground, name: &str) -> Result<(), String> {
-    let mut others = ground.cluster.hosts.iter();
+async fn remove(test_cluster: &FaultCluster, name: &str) -> Result<(), String> {
+    let mut others = test_cluster.cluster.hosts.iter();
     let other = others.find(|host| host.name != name).unwrap();
     let member = other.ports.api.address();
     let path = format!("/cluster/members/{name}");
     let mut answers = BTreeSet::new();
-    let done = granted(async || {
+    let done = retry_until_ok(async || {
         // An earlier request may have succeeded even though its response was lost.
-        if !members(ground).await?.contains(name) {
+        if !members(test_cluster).await?.contains(name) {
             return Ok(());
         }
-        let asked = ground.api().at(&member, "DELETE", &path, None, None).await;
-        let answer = asked.map_err(|why| why.to_string())?;
-        let granted = answer.good(&format!("DELETE {path}"));
-        granted.map(drop).map_err(|why| {
+        let request = test_cluster
+            .api()
+            .request(&member, "DELETE", &path, None, None)
+            .await;
+        let response = request.map_err(|why| why.to_string())?;
+        let retry_until_ok = response.into_success(&format!("DELETE {path}"));
+        retry_until_ok.map(drop).map_err(|why| {
             answers.insert(why.to_string());
             why.to_string()
         })
     })
     .await;
-    answers.iter().for_each(|answer| println!("  {answer}"));
+    answers.iter().for_each(|response| println!("  {response}"));
     done
 }
 
-async fn members(ground: &Ground) -> Result<BTreeSet<String>, String> {
-    let answer = ground.api().get("/cluster/members", PATIENCE).await;
-    let answer = answer.map_err(|why| why.to_string())?;
-    let members = answer["members"].as_array().into_iter().flatten();
+async fn members(test_cluster: &FaultCluster) -> Result<BTreeSet<String>, String> {
+    let response = test_cluster
+        .api()
+        .get("/cluster/members", WAIT_TIMEOUT)
+        .await;
+    let response = response.map_err(|why| why.to_string())?;
+    let members = response["members"].as_array().into_iter().flatten();
     let names = members.filter_map(|member| member["node"].as_str());
     Ok(names.map(str::to_owned).collect())
 }
 
-async fn count(ground: &Ground, role: &str) -> Result<usize, String> {
-    let answer = ground.api().get("/cluster", PATIENCE).await;
-    let answer = answer.map_err(|why| why.to_string())?;
-    Ok(answer[role].as_array().map_or(0, Vec::len))
+async fn count(test_cluster: &FaultCluster, role: &str) -> Result<usize, String> {
+    let response = test_cluster.api().get("/cluster", WAIT_TIMEOUT).await;
+    let response = response.map_err(|why| why.to_string())?;
+    Ok(response[role].as_array().map_or(0, Vec::len))
 }
 
 /// Retries until `ask` succeeds, and returns the last error on a timeout. The timeout is that of a
 /// whole plan, because a membership change waits for any node that is being updated.
-async fn granted(mut ask: impl AsyncFnMut() -> Result<(), String>) -> Result<(), String> {
-    let end = Instant::now() + REST_WITHIN;
+async fn retry_until_ok(mut ask: impl AsyncFnMut() -> Result<(), String>) -> Result<(), String> {
+    let end = Instant::now() + SETTLE_TIMEOUT;
     loop {
         match ask().await {
             Ok(()) => return Ok(()),
             Err(why) if Instant::now() >= end => return Err(why),
-            Err(_) => sleep(LAP).await,
+            Err(_) => sleep(RETRY_INTERVAL).await,
         }
     }
 }

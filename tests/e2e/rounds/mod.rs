@@ -25,40 +25,40 @@ use std::path::{Path, PathBuf};
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::rules;
-use aegis_updates_testbed::tape::Tape;
-use ground::{Ground, TIMINGS};
-use play::play;
-use script::{BAD, Kind, Script, TROUBLES, Trouble};
+use aegis_updates_testbed::tape::Trace;
+use ground::{FaultCluster, TIMINGS};
+use play::run_round;
+use script::{FAULT_KINDS, FAULTY_RELEASES, FaultKind, ReleaseKind, Script};
 use tokio::time::Instant;
 
 /// The default rounds: a partition while a good release rolls, and a killed daemon while a bad
 /// release fails.
-const ORDINARY: [u64; 2] = [3, 286];
+const DEFAULT_ROUNDS: [u64; 2] = [3, 286];
 /// A single cause can produce hundreds of violations.
 const VIOLATIONS_SHOWN: usize = 5;
 /// The number of rounds that covers every pair of fault and step. A run this long must inject each
 /// fault at least `MIN_INJECTIONS` times. The minimum is low because a bad release may end the plan
 /// before the step is reached.
-const ROUNDS_THAT_COVER: usize = 198;
-const TROUBLES_MIN: usize = 3;
+const FULL_COVERAGE_ROUNDS: usize = 198;
+const MIN_INJECTIONS: usize = 3;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rounds() {
-    let seeds = match number("ROUNDS") {
+    let seeds = match env_number("ROUNDS") {
         Some(count) => {
-            let from = number("FROM").unwrap_or(0);
+            let from = env_number("FROM").unwrap_or(0);
             (from..from + count).collect()
         }
-        None => ORDINARY.to_vec(),
+        None => DEFAULT_ROUNDS.to_vec(),
     };
-    let haproxy = Haproxy::is_here();
+    let haproxy = Haproxy::is_installed();
     let mut tally = Tally::default();
     let begun = Instant::now();
-    let mut present: Option<(Ground, bool)> = None;
+    let mut reusable: Option<(FaultCluster, bool)> = None;
     for seed in seeds {
         let mut script = Script::of(seed);
         println!("{script}");
-        if let Some(tool) = machine::lacks(script.trouble) {
+        if let Some(tool) = machine::missing_requirement(script.fault) {
             println!("  left out: needs {tool}");
             *tally.faults.entry("left_out").or_default() += 1;
             continue;
@@ -69,17 +69,18 @@ async fn rounds() {
         }
         // Daemons that HAProxy has polled warn when it is gone, so a round without it needs a new
         // cluster.
-        let mut ground = match present.take_if(|(_, asked)| script.haproxy || !*asked) {
-            Some((ground, _)) => ground,
-            None => Ground::new(TIMINGS).await,
-        };
-        let bad = one(&mut ground, &script, &mut tally).await;
+        let mut ground =
+            match reusable.take_if(|(_, used_haproxy)| script.haproxy || !*used_haproxy) {
+                Some((ground, _)) => ground,
+                None => FaultCluster::new(TIMINGS).await,
+            };
+        let bad = run_and_check_round(&mut ground, &script, &mut tally).await;
         // A database that ignores SIGTERM would block every later round.
-        let stubborn = script.release == Kind::IgnoreTerm;
+        let stubborn = script.release == ReleaseKind::IgnoreTerm;
         // The plan skipped the node that rejoined as a new member, so it runs a different release.
-        let uneven = script.trouble == Trouble::OldId;
+        let uneven = script.fault == FaultKind::OldId;
         if bad.is_empty() && !stubborn && !uneven {
-            present = Some((ground, script.haproxy));
+            reusable = Some((ground, script.haproxy));
         } else if !bad.is_empty() {
             let directory = ground.cluster.keep().display();
             println!(
@@ -99,13 +100,17 @@ async fn rounds() {
 }
 
 /// Runs one round and returns its violations.
-async fn one(ground: &mut Ground, script: &Script, tally: &mut Tally) -> Vec<String> {
-    let played = play(ground, script).await;
-    let path = record_path(script.seed);
-    played.tape.write(&path).unwrap();
-    let mut bad = played.troubles;
-    bad.extend(rules::violations(&played.tape));
-    if judged_from_file(&path) != rules::violations(&played.tape) {
+async fn run_and_check_round(
+    ground: &mut FaultCluster,
+    script: &Script,
+    tally: &mut Tally,
+) -> Vec<String> {
+    let result = run_round(ground, script).await;
+    let path = trace_path(script.seed);
+    result.tape.write(&path).unwrap();
+    let mut bad = result.errors;
+    bad.extend(rules::violations(&result.tape));
+    if check_trace_file(&path) != rules::violations(&result.tape) {
         bad.push(format!(
             "{} is judged otherwise from its file",
             path.display()
@@ -115,15 +120,15 @@ async fn one(ground: &mut Ground, script: &Script, tally: &mut Tally) -> Vec<Str
         .into_iter()
         .map(|violation| format!("round {}: {violation}", script.seed))
         .collect();
-    println!("  {:?}, {} violations", played.statuses, bad.len());
+    println!("  {:?}, {} violations", result.statuses, bad.len());
     let shown = bad.iter().take(VIOLATIONS_SHOWN);
     shown.for_each(|violation| println!("  {violation}"));
     tally.runs += 1;
-    if played.struck {
+    if result.injected {
         tally
             .pairs
-            .insert((script.trouble.name(), script.step.name()));
-        *tally.faults.entry(script.trouble.name()).or_default() += 1;
+            .insert((script.fault.name(), script.step.name()));
+        *tally.faults.entry(script.fault.name()).or_default() += 1;
     } else {
         *tally.faults.entry("not_reached").or_default() += 1;
     }
@@ -131,33 +136,33 @@ async fn one(ground: &mut Ground, script: &Script, tally: &mut Tally) -> Vec<Str
         .covered
         .entry(format!("{:?}", script.release))
         .or_default() += 1;
-    if script.maintained {
+    if script.with_background_activity {
         *tally.covered.entry("approved".to_owned()).or_default() += 1;
     }
     if script.haproxy {
         *tally.covered.entry("haproxy".to_owned()).or_default() += 1;
     }
-    for what in played.tape.lines.iter().filter_map(upkeep::counted) {
+    for what in result.tape.events.iter().filter_map(upkeep::coverage_name) {
         *tally.covered.entry(what.to_owned()).or_default() += 1;
     }
-    for status in played.statuses {
+    for status in result.statuses {
         *tally.covered.entry(status.replace(' ', "_")).or_default() += 1;
     }
     bad
 }
 
 /// Returns the violations in a saved trace, as `cargo xtask demo --check` would.
-pub fn judged_from_file(path: &Path) -> Vec<String> {
-    rules::violations(&Tape::read(path).unwrap())
+pub fn check_trace_file(path: &Path) -> Vec<String> {
+    rules::violations(&Trace::read(path).unwrap())
 }
 
-fn record_path(seed: u64) -> PathBuf {
+fn trace_path(seed: u64) -> PathBuf {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("rounds");
     std::fs::create_dir_all(&directory).unwrap();
     directory.join(format!("round-{seed}.jsonl"))
 }
 
-pub fn number(variable: &str) -> Option<u64> {
+pub fn env_number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap())
 }
@@ -176,15 +181,15 @@ impl Tally {
     /// Returns the faults that this machine supports but that were injected too rarely. Empty for a
     /// short run.
     fn lacking(&self) -> Vec<&'static str> {
-        if self.runs < ROUNDS_THAT_COVER {
+        if self.runs < FULL_COVERAGE_ROUNDS {
             return Vec::new();
         }
-        println!("at least: every trouble {TROUBLES_MIN} times");
-        let come = |trouble: &Trouble| self.faults.get(trouble.name()).copied().unwrap_or(0);
-        let lacking = TROUBLES
-            .iter()
-            .filter(|trouble| machine::lacks(**trouble).is_none() && come(trouble) < TROUBLES_MIN);
-        lacking.map(|trouble| trouble.name()).collect()
+        println!("at least: every trouble {MIN_INJECTIONS} times");
+        let injections = |fault: &FaultKind| self.faults.get(fault.name()).copied().unwrap_or(0);
+        let lacking = FAULT_KINDS.iter().filter(|fault| {
+            machine::missing_requirement(**fault).is_none() && injections(fault) < MIN_INJECTIONS
+        });
+        lacking.map(|fault| fault.name()).collect()
     }
 
     fn print(&self, seconds: u64) {
@@ -207,20 +212,20 @@ impl Tally {
 }
 
 #[test]
-fn consecutive_rounds_meet_every_pair_and_most_upgrades_go_back() {
-    let count = TROUBLES.len() * Step::OF_ROLL.len();
+fn rounds_cover_every_fault_and_step() {
+    let count = FAULT_KINDS.len() * Step::UPDATE_STEPS.len();
     let rounds: Vec<Script> = (0..count as u64).map(Script::of).collect();
     let pairs: BTreeSet<_> = rounds
         .iter()
-        .map(|round| (round.trouble, round.step.name()))
+        .map(|round| (round.fault, round.step.name()))
         .collect();
     assert_eq!(pairs.len(), count);
-    let back = rounds.iter().filter(|round| round.back).count();
+    let back = rounds.iter().filter(|round| round.roll_back).count();
     assert!(back * 2 > count, "{back} of {count}");
-    assert!(ORDINARY.iter().all(|seed| !Script::of(*seed).haproxy));
-    assert!(Script::of(ORDINARY[0]).maintained);
+    assert!(DEFAULT_ROUNDS.iter().all(|seed| !Script::of(*seed).haproxy));
+    assert!(Script::of(DEFAULT_ROUNDS[0]).with_background_activity);
     assert!(rounds.iter().any(|round| round.irreversible));
-    for kind in BAD {
+    for kind in FAULTY_RELEASES {
         assert!(rounds.iter().any(|round| round.release == kind), "{kind:?}");
     }
 }

@@ -7,17 +7,17 @@ use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::acts;
 use aegis_updates_testbed::releases::{Recipe, Release};
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::tape::Plan;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::approved;
-use super::ground::Ground;
-use super::script::{Kind, Script};
+use super::ground::FaultCluster;
+use super::script::{ReleaseKind, Script};
 
-pub fn described(plan: PlanId, release: &Release, script: &Script) -> Plan {
+pub fn trace_plan(plan: PlanId, release: &Release, script: &Script) -> Plan {
     Plan {
         id: plan.to_string(),
         sha256: release.sha256.clone(),
@@ -29,37 +29,46 @@ pub fn described(plan: PlanId, release: &Release, script: &Script) -> Plan {
 
 /// Publishes the round's release, with any fault at the origin, and returns it with the plan's
 /// request body.
-pub async fn publish(ground: &Ground, script: &Script) -> (Release, Value) {
+pub async fn publish(test_cluster: &FaultCluster, script: &Script) -> (Release, Value) {
     // The plan number only grows, so no round is a downgrade of an earlier one.
-    let count = ground.cluster.api.get("/plans?limit=1", PATIENCE).await;
+    let count = test_cluster
+        .cluster
+        .api
+        .get("/plans?limit=1", WAIT_TIMEOUT)
+        .await;
     let last = count.unwrap()["plans"][0]["id"].as_str().map(str::to_owned);
     let number = last.map_or(0, |id| id.parse::<PlanId>().unwrap().0);
     let version = format!("1.{}.{}", number + 1, script.seed);
     let recipe = match script.release.fault() {
         Some(fault) => Recipe::faulty(&version, fault),
-        None => Recipe::sound(&version),
+        None => Recipe::healthy(&version),
     };
     let name = format!("database-{version}");
-    let (release, url) = ground.cluster.publish(&recipe, &name).await.unwrap();
-    let path = ground.cluster.origin.as_ref().unwrap().path(&name);
+    let (release, url) = test_cluster.cluster.publish(&recipe, &name).await.unwrap();
+    let path = test_cluster.cluster.origin.as_ref().unwrap().path(&name);
     match script.release {
-        Kind::OriginMissing => fs::remove_file(&path).unwrap(),
-        Kind::OriginShort => {
+        ReleaseKind::OriginMissing => fs::remove_file(&path).unwrap(),
+        ReleaseKind::OriginShort => {
             let bytes = fs::read(&path).unwrap();
             fs::write(&path, &bytes[..bytes.len() / 2]).unwrap();
         }
-        Kind::OriginOther => {
+        ReleaseKind::OriginOther => {
             let mut bytes = fs::read(&path).unwrap();
             *bytes.last_mut().unwrap() ^= 1;
             fs::write(&path, bytes).unwrap();
         }
         _ => {}
     }
-    let mut body = acts::body(&ground.cluster, &release, &url, OnNodeFailure::RollbackAll);
+    let mut body = acts::plan_body(
+        &test_cluster.cluster,
+        &release,
+        &url,
+        OnNodeFailure::RollbackAll,
+    );
     let deadlines = &mut body["strategy"]["deadlines"];
     deadlines["staging_retries"] = json!(1);
     deadlines["stop"] = match script.release {
-        Kind::IgnoreTerm => json!("3s"),
+        ReleaseKind::IgnoreTerm => json!("3s"),
         _ => json!("20s"),
     };
     if !script.release.is_sound() {
@@ -72,23 +81,32 @@ pub async fn publish(ground: &Ground, script: &Script) -> (Release, Value) {
     (release, body)
 }
 
-pub async fn execute(ground: &Ground, script: &Script, release: &Release, body: &Value) -> PlanId {
+pub async fn execute(
+    test_cluster: &FaultCluster,
+    script: &Script,
+    release: &Release,
+    body: &Value,
+) -> PlanId {
     let key = format!("round-{}-{}", script.seed, body["version"]);
-    if script.maintained {
-        approved::begin(&ground.cluster, release, body, &key).await
+    if script.with_background_activity {
+        approved::begin(&test_cluster.cluster, release, body, &key).await
     } else {
-        ground.api().begin_plan(body, &key).await.unwrap()
+        test_cluster.api().start_plan(body, &key).await.unwrap()
     }
 }
 
 /// Requests a rollback, and returns its plan or the error. Retries rejections that may be
 /// transient.
-pub async fn take_back(ground: &Ground, script: &Script, plan: PlanId) -> Result<PlanId, String> {
-    let (mut tries, end) = (0, Instant::now() + PATIENCE);
-    wait_for(2 * PATIENCE, "the rollback is answered", async || {
+pub async fn request_rollback(
+    test_cluster: &FaultCluster,
+    script: &Script,
+    plan: PlanId,
+) -> Result<PlanId, String> {
+    let (mut tries, end) = (0, Instant::now() + WAIT_TIMEOUT);
+    wait_for(2 * WAIT_TIMEOUT, "the rollback is answered", async || {
         tries += 1;
         let key = format!("round-{}-{plan}-back-{tries}", script.seed);
-        match ground.api().begin_rollback(plan, &key).await {
+        match test_cluster.api().start_rollback(plan, &key).await {
             Ok(back) => Some(Ok(back)),
             Err(why) if why.0.ends_with("(past_no_return)") => {
                 Some(Err("past_no_return".to_owned()))

@@ -7,197 +7,218 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_testbed::balancer::Balancer;
-use aegis_updates_testbed::front::Front;
+use aegis_updates_testbed::front::LoadBalancer;
 use aegis_updates_testbed::haproxy::Haproxy;
-use aegis_updates_testbed::install::Install;
+use aegis_updates_testbed::install::InstallWatcher;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::load::{self, Load};
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::sampler::Sampler;
 use aegis_updates_testbed::scene::{CONNECTIONS, RATE_PER_S};
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
-use aegis_updates_testbed::tape::{Fault, Line, Plan, Rest, Tape};
+use aegis_updates_testbed::tape::{Fault, FinalState, Plan, Trace, TraceEvent};
 use aegis_updates_testbed::{rest, stage};
 use tokio::time::{Instant, sleep};
 
-use super::ground::{GUEST, Ground};
-use super::orders::{described, execute, publish, take_back};
-use super::script::{Kind, Script, Trouble, Whose};
-use super::strike::{leader, strike};
-use super::upkeep::Upkeep;
+use super::ground::{EXTRA_HOST, FaultCluster};
+use super::orders::{execute, publish, request_rollback, trace_plan};
+use super::script::{FaultKind, FaultTarget, ReleaseKind, Script};
+use super::strike::{inject_fault, leader};
+use super::upkeep::BackgroundActivity;
 use super::{evidence, members, way_out};
 
 /// A plan that has neither ended nor paused after this long is recorded as still running.
-pub const REST_WITHIN: Duration = Duration::from_secs(150);
-const LAP: Duration = Duration::from_millis(60);
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(60);
 /// The interval of HAProxy's agent checks. Well within the rounds' `drain_grace`.
-const AGENT_EVERY: Millis = Millis(250);
+const AGENT_CHECK_INTERVAL: Millis = Millis(250);
 
 /// The balancer, the load and the observers that run during a round.
-pub struct Watchers {
-    pub front: Box<dyn Front>,
+pub struct Monitors {
+    pub front: Box<dyn LoadBalancer>,
     pub load: Load,
     pub observer: Observer,
-    pub install: Install,
+    pub install: InstallWatcher,
     pub journal: Journal,
     pub begin: usize,
     pub from_ms: u64,
 }
 
 /// The result of a round.
-pub struct Played {
-    pub tape: Tape,
+pub struct RoundResult {
+    pub tape: Trace,
     /// The final status of each plan, in order.
     pub statuses: Vec<String>,
     /// Failures that the round itself detected, apart from the trace rules.
-    pub troubles: Vec<String>,
+    pub errors: Vec<String>,
     /// Whether the fault was injected while the plan was running.
-    pub struck: bool,
+    pub injected: bool,
 }
 
 /// Runs a round with the script's own fault.
-pub async fn play(ground: &mut Ground, script: &Script) -> Played {
-    play_with(ground, script, async |ground, observer, target, sha256| {
-        strike(ground, observer, script, target, sha256).await
-    })
+pub async fn run_round(test_cluster: &mut FaultCluster, script: &Script) -> RoundResult {
+    run_round_with(
+        test_cluster,
+        script,
+        async |test_cluster, observer, target, sha256| {
+            inject_fault(test_cluster, observer, script, target, sha256).await
+        },
+    )
     .await
 }
 
 /// Runs a round in which `strike` injects the fault. It receives the target node and the release's
 /// digest.
-pub async fn play_with<Strike>(ground: &mut Ground, script: &Script, strike: Strike) -> Played
+pub async fn run_round_with<Strike>(
+    test_cluster: &mut FaultCluster,
+    script: &Script,
+    strike: Strike,
+) -> RoundResult
 where
-    Strike: AsyncFnOnce(&mut Ground, &Observer, &str, &str) -> Result<Fault, String>,
+    Strike: AsyncFnOnce(&mut FaultCluster, &Observer, &str, &str) -> Result<Fault, String>,
 {
-    let before = ground.cluster.installed.clone();
-    if script.trouble == Trouble::Added {
-        ground.invite().await;
+    let before = test_cluster.cluster.installed.clone();
+    if script.fault == FaultKind::Added {
+        test_cluster.prepare_extra_host().await;
     }
-    let mut watchers = Watchers::start(ground, script).await;
-    let (release, body) = publish(ground, script).await;
-    let plan = execute(ground, script, &release, &body).await;
-    let upkeep = script
-        .maintained
-        .then(|| Upkeep::start(&ground.cluster, plan));
+    let mut monitors = Monitors::start(test_cluster, script).await;
+    let (release, body) = publish(test_cluster, script).await;
+    let plan = execute(test_cluster, script, &release, &body).await;
+    let activity = script
+        .with_background_activity
+        .then(|| BackgroundActivity::start(&test_cluster.cluster, plan));
     let sampler = Sampler::start(
-        ground.api().clone(),
+        test_cluster.api().clone(),
         plan.to_string(),
-        ground.cluster.tools.clock,
+        test_cluster.cluster.tools.clock,
     );
-    let mut lines = vec![Line::Plan(described(plan, &release, script))];
-    let mut troubles = Vec::new();
-    let target = whom(ground, &mut watchers, script, plan).await;
-    let struck = match target {
+    let mut lines = vec![TraceEvent::Plan(trace_plan(plan, &release, script))];
+    let mut errors = Vec::new();
+    let target = wait_for_target(test_cluster, &mut monitors, script, plan).await;
+    let injected = match target {
         Some(target) => {
-            let observer = &watchers.observer;
-            Some(strike(ground, observer, &target, &release.sha256).await)
+            let observer = &monitors.observer;
+            Some(strike(test_cluster, observer, &target, &release.sha256).await)
         }
         None => None,
     };
-    match struck {
-        Some(Ok(ref fault)) => lines.push(Line::Fault(fault.clone())),
-        Some(Err(ref why)) => troubles.push(why.clone()),
+    match injected {
+        Some(Ok(ref fault)) => lines.push(TraceEvent::Fault(fault.clone())),
+        Some(Err(ref why)) => errors.push(why.clone()),
         None => {}
     }
-    let rest = come_to_rest(ground, &mut watchers, plan).await;
+    let rest = wait_until_settled(test_cluster, &mut monitors, plan).await;
     let mut statuses = vec![rest.status.clone()];
-    lines.push(Line::Rest(rest));
+    lines.push(TraceEvent::FinalState(rest));
     lines.extend(sampler.finish());
     if statuses == ["Completed"] {
-        ground.cluster.installed = release.clone();
+        test_cluster.cluster.installed = release.clone();
     }
-    if statuses == ["Completed"] && script.back {
-        statuses.push(go_back(ground, &mut watchers, script, plan, &before, &mut lines).await);
+    if statuses == ["Completed"] && script.roll_back {
+        statuses.push(
+            roll_back(
+                test_cluster,
+                &mut monitors,
+                script,
+                plan,
+                &before,
+                &mut lines,
+            )
+            .await,
+        );
     }
-    if let Some(upkeep) = upkeep {
-        lines.extend(upkeep.finish(&ground.cluster).await);
+    if let Some(activity) = activity {
+        lines.extend(activity.finish(&test_cluster.cluster).await);
     }
-    if script.trouble == Trouble::Added {
-        troubles.extend(guest_leaves(ground).await);
-        troubles.extend(watchers.touched(GUEST).await);
+    if script.fault == FaultKind::Added {
+        errors.extend(clean_up_extra_host(test_cluster).await);
+        errors.extend(monitors.unexpected_grant(EXTRA_HOST).await);
     }
-    let tape = evidence::gather(ground, watchers, lines, &before).await;
+    let tape = evidence::gather(test_cluster, monitors, lines, &before).await;
     // A database that ignores SIGTERM blocks every release, so no command can recover it.
-    if script.release != Kind::IgnoreTerm {
-        troubles.extend(type_what_is_printed(ground, release, before).await);
+    if script.release != ReleaseKind::IgnoreTerm {
+        errors.extend(run_suggested_commands(test_cluster, release, before).await);
     }
-    Played {
+    RoundResult {
         tape,
         statuses,
-        troubles,
-        struck: matches!(struck, Some(Ok(_))),
+        errors,
+        injected: matches!(injected, Some(Ok(_))),
     }
 }
 
 /// Rolls back a completed plan, and returns the resulting status.
-async fn go_back(
-    ground: &mut Ground,
-    watchers: &mut Watchers,
+async fn roll_back(
+    test_cluster: &mut FaultCluster,
+    monitors: &mut Monitors,
     script: &Script,
     plan: PlanId,
     before: &Release,
-    lines: &mut Vec<Line>,
+    lines: &mut Vec<TraceEvent>,
 ) -> String {
-    let back = take_back(ground, script, plan).await;
+    let back = request_rollback(test_cluster, script, plan).await;
     let refused = back.clone().err();
-    lines.push(Line::Back { plan, refused });
+    lines.push(TraceEvent::RollbackRequested { plan, refused });
     let Ok(back) = back else {
         return "back refused".to_owned();
     };
-    lines.push(Line::Plan(Plan {
+    lines.push(TraceEvent::Plan(Plan {
         // A database that ignores SIGTERM also blocks the rollback.
-        sound: script.release != Kind::IgnoreTerm,
+        sound: script.release != ReleaseKind::IgnoreTerm,
         harms_clients: false,
-        ..described(back, before, script)
+        ..trace_plan(back, before, script)
     }));
-    let rest = come_to_rest(ground, watchers, back).await;
+    let rest = wait_until_settled(test_cluster, monitors, back).await;
     if rest.status == "Completed" {
-        ground.cluster.installed = before.clone();
+        test_cluster.cluster.installed = before.clone();
     }
     let status = format!("back {}", rest.status);
-    lines.push(Line::Rest(rest));
+    lines.push(TraceEvent::FinalState(rest));
     status
 }
 
-async fn guest_leaves(ground: &mut Ground) -> Option<String> {
-    match ground.guest.take() {
+async fn clean_up_extra_host(test_cluster: &mut FaultCluster) -> Option<String> {
+    match test_cluster.extra_host.take() {
         // The fault's step was never reached, so the host never joined.
         Some(_) => None,
-        None => members::leave(ground).await.err(),
+        None => members::remove_extra_host(test_cluster).await.err(),
     }
 }
 
 /// Runs the commands that `status` suggests until the cluster is healthy on one of the two
 /// releases. Returns the error if that fails.
-async fn type_what_is_printed(
-    ground: &mut Ground,
+async fn run_suggested_commands(
+    test_cluster: &mut FaultCluster,
     release: Release,
     before: Release,
 ) -> Option<String> {
-    match way_out::walk(ground).await {
-        Ok(version) if version == release.version => ground.cluster.installed = release,
-        Ok(_) => ground.cluster.installed = before,
+    match way_out::follow_suggestions(test_cluster).await {
+        Ok(version) if version == release.version => test_cluster.cluster.installed = release,
+        Ok(_) => test_cluster.cluster.installed = before,
         Err(why) => return Some(why),
     }
     None
 }
 
-impl Watchers {
-    async fn start(ground: &Ground, script: &Script) -> Self {
-        let cluster = &ground.cluster;
+impl Monitors {
+    async fn start(test_cluster: &FaultCluster, script: &Script) -> Self {
+        let cluster = &test_cluster.cluster;
         let clock = cluster.tools.clock;
-        let observed = ground.looked_at().map(|host| host.observed()).collect();
+        let observed = test_cluster
+            .observed_hosts()
+            .map(|host| host.observer_target())
+            .collect();
         let observer = Observer::start(observed, clock).unwrap();
-        stage::all_healthy(cluster, &observer).await;
-        let paths = ground.looked_at();
+        stage::wait_all_healthy(cluster, &observer).await;
+        let paths = test_cluster.observed_hosts();
         let paths = paths.map(|host| (host.name.clone(), host.install_path()));
-        let install = Install::start(paths.collect(), clock).unwrap();
-        let front = front(ground, script).await;
+        let install = InstallWatcher::start(paths.collect(), clock).unwrap();
+        let front = front(test_cluster, script).await;
         let all = async || front.in_rotation().len() == cluster.hosts.len();
-        wait_until(PATIENCE, "every database is in rotation", all).await;
-        let plan = load::Plan {
+        wait_until(WAIT_TIMEOUT, "every database is in rotation", all).await;
+        let plan = load::LoadConfig {
             balancer: front.address(),
             connections: CONNECTIONS,
             rate_per_s: RATE_PER_S,
@@ -205,9 +226,9 @@ impl Watchers {
             prefix: format!("round-{}", script.seed),
         };
         let load = Load::start(&plan, clock);
-        wait_until(PATIENCE, "the load runs", async || load.sent() > 50).await;
+        wait_until(WAIT_TIMEOUT, "the load runs", async || load.sent() > 50).await;
         let mut journal = Journal::new(cluster.api.clone());
-        journal.read_on().await.unwrap();
+        journal.fetch_new().await.unwrap();
         Self {
             begin: journal.records.len(),
             from_ms: clock.now_ms(),
@@ -220,7 +241,7 @@ impl Watchers {
     }
 
     /// Reports a violation if this node, which is in no plan, received a grant.
-    async fn touched(&mut self, name: &str) -> Option<String> {
+    async fn unexpected_grant(&mut self, name: &str) -> Option<String> {
         let facts = self.facts().await;
         let granted = facts
             .iter()
@@ -230,16 +251,16 @@ impl Watchers {
 
     /// Returns the facts since the round started. After a failed read, the next call catches up.
     async fn facts(&mut self) -> Vec<Fact> {
-        let _ = self.journal.read_on().await;
+        let _ = self.journal.fetch_new().await;
         let records = self.journal.records[self.begin..].iter();
         records.map(|record| record.fact.clone()).collect()
     }
 }
 
-async fn front(ground: &Ground, script: &Script) -> Box<dyn Front> {
-    let cluster = &ground.cluster;
+async fn front(test_cluster: &FaultCluster, script: &Script) -> Box<dyn LoadBalancer> {
+    let cluster = &test_cluster.cluster;
     if script.haproxy {
-        return Box::new(Haproxy::start(cluster, AGENT_EVERY).unwrap());
+        return Box::new(Haproxy::start(cluster, AGENT_CHECK_INTERVAL).unwrap());
     }
     let backends = cluster.hosts.iter().map(|host| host.backend()).collect();
     let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
@@ -249,23 +270,23 @@ async fn front(ground: &Ground, script: &Script) -> Box<dyn Front> {
 
 /// Waits for the script's step, and returns the fault's target node. Returns `None` if the plan
 /// ends first.
-async fn whom(
-    ground: &Ground,
-    watchers: &mut Watchers,
+async fn wait_for_target(
+    test_cluster: &FaultCluster,
+    monitors: &mut Monitors,
     script: &Script,
     plan: PlanId,
 ) -> Option<String> {
-    let end = Instant::now() + REST_WITHIN;
-    let in_hand = loop {
-        let facts = watchers.facts().await;
+    let end = Instant::now() + SETTLE_TIMEOUT;
+    let updating = loop {
+        let facts = monitors.facts().await;
         let mut entered = facts.iter().filter_map(|fact| match fact {
             Fact::StepEntered { node, step, .. }
-                if script.trouble != Trouble::FlipStaged && *step == script.step =>
+                if script.fault != FaultKind::FlipStaged && *step == script.step =>
             {
                 Some(node.to_string())
             }
             Fact::NodeStatus { node, to, .. }
-                if script.trouble == Trouble::FlipStaged && to == "Staged" =>
+                if script.fault == FaultKind::FlipStaged && to == "Staged" =>
             {
                 Some(node.to_string())
             }
@@ -277,20 +298,22 @@ async fn whom(
         if ended(&facts, plan).is_some() || Instant::now() >= end {
             return None;
         }
-        sleep(LAP).await;
+        sleep(POLL_INTERVAL).await;
     };
-    let leads = watchers.journal.leader().map(ToString::to_string);
-    Some(match script.whose {
-        _ if script.trouble == Trouble::Added => GUEST.to_owned(),
-        _ if !script.trouble.keeps_backups() => members::leaver(ground, &in_hand, leads.as_deref()),
-        Whose::InHand => in_hand,
-        Whose::Leader => match leads {
+    let leads = monitors.journal.leader().map(ToString::to_string);
+    Some(match script.target {
+        _ if script.fault == FaultKind::Added => EXTRA_HOST.to_owned(),
+        _ if !script.fault.keeps_backups() => {
+            members::choose_node_to_remove(test_cluster, &updating, leads.as_deref())
+        }
+        FaultTarget::InHand => updating,
+        FaultTarget::Leader => match leads {
             Some(leads) => leads,
-            None => leader(ground).await,
+            None => leader(test_cluster).await,
         },
-        Whose::Other => {
-            let names = ground.cluster.names();
-            let other = names.into_iter().find(|name| *name != in_hand);
+        FaultTarget::Other => {
+            let names = test_cluster.cluster.names();
+            let other = names.into_iter().find(|name| *name != updating);
             other.unwrap()
         }
     })
@@ -307,23 +330,31 @@ fn ended(facts: &[Fact], plan: PlanId) -> Option<String> {
 }
 
 /// Waits until the plan has ended or paused, and every host that can be ready is.
-async fn come_to_rest(ground: &mut Ground, watchers: &mut Watchers, plan: PlanId) -> Rest {
-    let end = Instant::now() + REST_WITHIN;
+async fn wait_until_settled(
+    test_cluster: &mut FaultCluster,
+    monitors: &mut Monitors,
+    plan: PlanId,
+) -> FinalState {
+    let end = Instant::now() + SETTLE_TIMEOUT;
     let mut ended_status = None;
     while Instant::now() < end {
-        ground.restart_ended().await;
-        ended_status = ended(&watchers.facts().await, plan);
+        test_cluster.restart_exited().await;
+        ended_status = ended(&monitors.facts().await, plan);
         if ended_status.is_some() {
             break;
         }
-        sleep(LAP).await;
+        sleep(POLL_INTERVAL).await;
     }
-    let seen = || watchers.observer.record();
-    let (at_ms, ready) = rest::settled(&ground.cluster, seen, PATIENCE).await;
+    let seen = || monitors.observer.observations();
+    let (at_ms, ready) = rest::wait_until_settled(&test_cluster.cluster, seen, WAIT_TIMEOUT).await;
     let path = format!("/plans/{plan}");
-    let view = ground.api().get(&path, PATIENCE).await.unwrap_or_default();
+    let view = test_cluster
+        .api()
+        .get(&path, WAIT_TIMEOUT)
+        .await
+        .unwrap_or_default();
     let view = &view["plan"];
-    Rest {
+    FinalState {
         at_ms,
         plan: plan.to_string(),
         status: ended_status

@@ -25,7 +25,7 @@ impl Random {
 
 /// How the release behaves, or how the origin serves it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum ReleaseKind {
     Sound,
     SlowHealth,
     CrashAtStart,
@@ -43,7 +43,7 @@ pub enum Kind {
 
 /// The fault that a round injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Trouble {
+pub enum FaultKind {
     KillDaemon,
     KillDatabase,
     Freeze,
@@ -76,7 +76,7 @@ pub enum Trouble {
 
 /// The host that the fault targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Whose {
+pub enum FaultTarget {
     InHand,
     Leader,
     Other,
@@ -86,107 +86,110 @@ pub enum Whose {
 #[derive(Debug, Clone)]
 pub struct Script {
     pub seed: u64,
-    pub release: Kind,
-    pub trouble: Trouble,
+    pub release: ReleaseKind,
+    pub fault: FaultKind,
     pub step: Step,
     /// How many nodes pass the step before the fault is injected.
     pub passed: u64,
-    pub whose: Whose,
+    pub target: FaultTarget,
     /// Whether to roll back the plan after it completes.
-    pub back: bool,
+    pub roll_back: bool,
     /// Whether clients connect through HAProxy, if it is installed. Never set in the rounds that CI
     /// runs.
     pub haproxy: bool,
     /// Whether the plan needs two approvals, and runs alongside state snapshots and cache
     /// invalidations.
-    pub maintained: bool,
+    pub with_background_activity: bool,
     /// Whether the release has a point of no return, so that its rollback must be rejected.
     pub irreversible: bool,
 }
 
-pub const BAD: [Kind; 11] = [
-    Kind::SlowHealth,
-    Kind::CrashAtStart,
-    Kind::HangAtStart,
-    Kind::DiesSoon,
-    Kind::WrongVersion,
-    Kind::NeverHealthy,
-    Kind::Flapping,
-    Kind::OriginShort,
-    Kind::OriginMissing,
-    Kind::OriginOther,
-    Kind::IgnoreTerm,
+pub const FAULTY_RELEASES: [ReleaseKind; 11] = [
+    ReleaseKind::SlowHealth,
+    ReleaseKind::CrashAtStart,
+    ReleaseKind::HangAtStart,
+    ReleaseKind::DiesSoon,
+    ReleaseKind::WrongVersion,
+    ReleaseKind::NeverHealthy,
+    ReleaseKind::Flapping,
+    ReleaseKind::OriginShort,
+    ReleaseKind::OriginMissing,
+    ReleaseKind::OriginOther,
+    ReleaseKind::IgnoreTerm,
 ];
-pub const TROUBLES: [Trouble; 22] = [
-    Trouble::KillDaemon,
-    Trouble::Freeze,
-    Trouble::KillDatabase,
-    Trouble::CutOff,
-    Trouble::FreezeTwo,
-    Trouble::CutOneWay,
-    Trouble::SickHealth,
-    Trouble::CutPair,
-    Trouble::Delay,
-    Trouble::Wiped,
-    Trouble::FlipStaged,
-    Trouble::Loss,
-    Trouble::Descriptors,
-    Trouble::LoseQuorum,
-    Trouble::Stall,
-    Trouble::ReadOnly,
-    Trouble::Clock,
-    Trouble::Added,
-    Trouble::OldId,
-    Trouble::Removed,
-    Trouble::KillSupervisor,
-    Trouble::KillAllOfOurs,
+pub const FAULT_KINDS: [FaultKind; 22] = [
+    FaultKind::KillDaemon,
+    FaultKind::Freeze,
+    FaultKind::KillDatabase,
+    FaultKind::CutOff,
+    FaultKind::FreezeTwo,
+    FaultKind::CutOneWay,
+    FaultKind::SickHealth,
+    FaultKind::CutPair,
+    FaultKind::Delay,
+    FaultKind::Wiped,
+    FaultKind::FlipStaged,
+    FaultKind::Loss,
+    FaultKind::Descriptors,
+    FaultKind::LoseQuorum,
+    FaultKind::Stall,
+    FaultKind::ReadOnly,
+    FaultKind::Clock,
+    FaultKind::Added,
+    FaultKind::OldId,
+    FaultKind::Removed,
+    FaultKind::KillSupervisor,
+    FaultKind::KillAllOfOurs,
 ];
 
 impl Script {
     /// Consecutive seeds cover every pair of fault and step, because 22 faults and 9 steps are
     /// coprime.
     pub fn of(seed: u64) -> Self {
-        let troubles = TROUBLES.len() as u64;
-        let steps = Step::OF_ROLL.len() as u64;
-        let trouble = TROUBLES[(seed % troubles) as usize];
-        let step = Step::OF_ROLL[((4 + seed) % steps) as usize];
+        let fault_count = FAULT_KINDS.len() as u64;
+        let steps = Step::UPDATE_STEPS.len() as u64;
+        let fault = FAULT_KINDS[(seed % fault_count) as usize];
+        let step = Step::UPDATE_STEPS[((4 + seed) % steps) as usize];
         let mut random = Random::new(seed);
         let release = if random.below(100) < 55 {
-            Kind::Sound
+            ReleaseKind::Sound
         } else {
-            BAD[random.below(BAD.len() as u64) as usize]
+            FAULTY_RELEASES[random.below(FAULTY_RELEASES.len() as u64) as usize]
         };
-        let whose = match random.below(3) {
-            0 => Whose::InHand,
-            1 => Whose::Leader,
-            _ => Whose::Other,
+        let target = match random.below(3) {
+            0 => FaultTarget::InHand,
+            1 => FaultTarget::Leader,
+            _ => FaultTarget::Other,
         };
         // A bad release gets no further than the first node, and all nodes stage at the same time.
         let passed = match random.below(3) {
             passed if release.is_sound() && step != Step::Staging => passed,
             _ => 0,
         };
-        let back = random.below(100) < 70;
-        let back = (release == Kind::IgnoreTerm || back) && trouble.keeps_backups();
+        let roll_back = random.below(100) < 70;
+        let roll_back = (release == ReleaseKind::IgnoreTerm || roll_back) && fault.keeps_backups();
         // A state snapshot's write fence would reject the creation of the join token.
-        let joins = matches!(trouble, Trouble::Added | Trouble::OldId | Trouble::Removed);
-        let ends_well = release == Kind::Sound && !trouble.may_fail_plan();
+        let joins = matches!(
+            fault,
+            FaultKind::Added | FaultKind::OldId | FaultKind::Removed
+        );
+        let should_complete = release == ReleaseKind::Sound && !fault.may_fail_plan();
         Self {
             seed,
             release,
-            trouble,
+            fault,
             step,
             passed,
-            whose,
-            back,
+            target,
+            roll_back,
             haproxy: seed % 5 == 4,
-            maintained: seed % 4 == 3 && !joins,
-            irreversible: seed % 7 == 5 && back && ends_well && !joins,
+            with_background_activity: seed % 4 == 3 && !joins,
+            irreversible: seed % 7 == 5 && roll_back && should_complete && !joins,
         }
     }
 }
 
-impl Kind {
+impl ReleaseKind {
     /// Returns the reference node's name for the fault, or `None` if the binary itself is good.
     pub const fn fault(self) -> Option<&'static str> {
         match self {
@@ -212,7 +215,7 @@ impl Kind {
     }
 }
 
-impl Trouble {
+impl FaultKind {
     pub const fn name(self) -> &'static str {
         match self {
             Self::KillDaemon => "kill_daemon",
@@ -267,17 +270,21 @@ impl fmt::Display for Script {
             "round {}: {:?}, {} of {:?} at {} of node {}{}{}{}{}",
             self.seed,
             self.release,
-            self.trouble.name(),
-            self.whose,
+            self.fault.name(),
+            self.target,
             self.step,
             self.passed + 1,
-            if self.maintained { ", maintained" } else { "" },
+            if self.with_background_activity {
+                ", maintained"
+            } else {
+                ""
+            },
             if self.irreversible {
                 ", irreversible"
             } else {
                 ""
             },
-            if self.back { ", then back" } else { "" },
+            if self.roll_back { ", then back" } else { "" },
             if self.haproxy { ", behind HAProxy" } else { "" }
         )
     }

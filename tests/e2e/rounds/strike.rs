@@ -9,7 +9,7 @@ use std::time::Duration;
 use aegis_updates_host::process::proc;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::http;
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::tape::Fault;
@@ -17,8 +17,8 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::ground::Ground;
-use super::script::{Script, Trouble};
+use super::ground::FaultCluster;
+use super::script::{FaultKind, Script};
 use super::{machine, members};
 
 /// Longer than the longest election and a permit's lease.
@@ -29,7 +29,7 @@ const TWO_FROZEN: Duration = Duration::from_millis(2_500);
 const QUORUM_LOST: Duration = Duration::from_millis(8_500);
 const CUT: Duration = Duration::from_millis(4_000);
 const DOWN: Duration = Duration::from_millis(1_500);
-const SICK: Duration = Duration::from_millis(2_500);
+const UNHEALTHY_TIME: Duration = Duration::from_millis(2_500);
 const DELAY: Duration = Duration::from_millis(40);
 const BREAK_EVERY: Duration = Duration::from_millis(700);
 const BREAKS: u32 = 5;
@@ -37,127 +37,144 @@ const BREAKS: u32 = 5;
 const DESCRIPTORS_LEFT: u64 = 3;
 
 /// Injects the script's fault at `target`, and returns its trace entry once the fault is over.
-pub async fn strike(
-    ground: &mut Ground,
+pub async fn inject_fault(
+    test_cluster: &mut FaultCluster,
     observer: &Observer,
     script: &Script,
     target: &str,
     sha256: &str,
 ) -> Result<Fault, String> {
-    let clock = ground.cluster.tools.clock;
+    let clock = test_cluster.cluster.tools.clock;
     let mut from_ms = clock.now_ms();
-    let names = ground.cluster.names();
+    let names = test_cluster.cluster.names();
     let others = names.into_iter().filter(|name| name != target);
     let others: Vec<String> = others.collect();
-    match script.trouble {
+    match script.fault {
         // The fault starts only when the member has been removed.
-        Trouble::Removed => from_ms = members::removed(ground, observer, target).await?,
-        _ => act(ground, observer, script.trouble, target, &others, sha256).await?,
+        FaultKind::Removed => {
+            from_ms = members::remove_and_rejoin(test_cluster, observer, target).await?
+        }
+        _ => {
+            apply_fault(
+                test_cluster,
+                observer,
+                script.fault,
+                target,
+                &others,
+                sha256,
+            )
+            .await?
+        }
     }
     let names = |names: &[&String]| -> BTreeSet<String> {
         names.iter().map(|name| (*name).clone()).collect()
     };
     let target = target.to_owned();
-    let (daemons, databases) = match script.trouble {
-        Trouble::KillDaemon
-        | Trouble::KillAllOfOurs
-        | Trouble::Freeze
-        | Trouble::CutOff
-        | Trouble::Descriptors
-        | Trouble::Wiped
-        | Trouble::Stall
-        | Trouble::ReadOnly
-        | Trouble::Clock => (names(&[&target]), names(&[])),
-        Trouble::FreezeTwo | Trouble::LoseQuorum => (names(&[&target, &others[0]]), names(&[])),
-        Trouble::KillDatabase | Trouble::SickHealth => (names(&[]), names(&[&target])),
-        Trouble::OldId | Trouble::Removed => (names(&[&target]), names(&[&target])),
+    let (daemons, databases) = match script.fault {
+        FaultKind::KillDaemon
+        | FaultKind::KillAllOfOurs
+        | FaultKind::Freeze
+        | FaultKind::CutOff
+        | FaultKind::Descriptors
+        | FaultKind::Wiped
+        | FaultKind::Stall
+        | FaultKind::ReadOnly
+        | FaultKind::Clock => (names(&[&target]), names(&[])),
+        FaultKind::FreezeTwo | FaultKind::LoseQuorum => (names(&[&target, &others[0]]), names(&[])),
+        FaultKind::KillDatabase | FaultKind::SickHealth => (names(&[]), names(&[&target])),
+        FaultKind::OldId | FaultKind::Removed => (names(&[&target]), names(&[&target])),
         _ => (names(&[]), names(&[])),
     };
     Ok(Fault {
-        kind: script.trouble.name().to_owned(),
+        kind: script.fault.name().to_owned(),
         from_ms,
         until_ms: clock.now_ms(),
         daemons,
         databases,
-        may_fail_plan: script.trouble.may_fail_plan(),
+        may_fail_plan: script.fault.may_fail_plan(),
     })
 }
 
-async fn act(
-    ground: &mut Ground,
+async fn apply_fault(
+    test_cluster: &mut FaultCluster,
     observer: &Observer,
-    trouble: Trouble,
+    fault: FaultKind,
     target: &str,
     others: &[String],
     sha256: &str,
 ) -> Result<(), String> {
-    match trouble {
-        Trouble::KillDaemon | Trouble::KillAllOfOurs => {
-            ground.kill(target).await;
-            if trouble == Trouble::KillAllOfOurs {
-                kill_supervisor(ground, observer, target);
+    match fault {
+        FaultKind::KillDaemon | FaultKind::KillAllOfOurs => {
+            test_cluster.kill(target).await;
+            if fault == FaultKind::KillAllOfOurs {
+                kill_supervisor(test_cluster, observer, target);
             }
             sleep(DOWN).await;
-            ground.start(target).await;
-            answers(ground, target).await?;
+            test_cluster.start(target).await;
+            wait_for_api(test_cluster, target).await?;
         }
-        Trouble::KillSupervisor => kill_supervisor(ground, observer, target),
-        Trouble::KillDatabase => {
-            if let Some(process) = observer.record().running(target) {
-                stage::kill(process.life.pid);
+        FaultKind::KillSupervisor => kill_supervisor(test_cluster, observer, target),
+        FaultKind::KillDatabase => {
+            if let Some(process) = observer.observations().running(target) {
+                stage::kill(process.instance.pid);
             }
-            stage::all_healthy(&ground.cluster, observer).await;
+            stage::wait_all_healthy(&test_cluster.cluster, observer).await;
         }
-        Trouble::Freeze => freeze(ground, &[target.to_owned()], FROZEN).await,
-        Trouble::FreezeTwo | Trouble::LoseQuorum => {
-            let time = match trouble {
-                Trouble::LoseQuorum => QUORUM_LOST,
+        FaultKind::Freeze => freeze(test_cluster, &[target.to_owned()], FROZEN).await,
+        FaultKind::FreezeTwo | FaultKind::LoseQuorum => {
+            let time = match fault {
+                FaultKind::LoseQuorum => QUORUM_LOST,
                 _ => TWO_FROZEN,
             };
-            freeze(ground, &[target.to_owned(), others[0].clone()], time).await;
+            freeze(test_cluster, &[target.to_owned(), others[0].clone()], time).await;
         }
-        Trouble::CutOff
-        | Trouble::CutOneWay
-        | Trouble::CutPair
-        | Trouble::Delay
-        | Trouble::Loss => on_the_way(ground, trouble, target, others).await,
-        Trouble::SickHealth => {
-            sick(ground, target).await;
-            stage::all_healthy(&ground.cluster, observer).await;
+        FaultKind::CutOff
+        | FaultKind::CutOneWay
+        | FaultKind::CutPair
+        | FaultKind::Delay
+        | FaultKind::Loss => inject_network_fault(test_cluster, fault, target, others).await,
+        FaultKind::SickHealth => {
+            fail_health_checks(test_cluster, target).await;
+            stage::wait_all_healthy(&test_cluster.cluster, observer).await;
         }
-        Trouble::FlipStaged => flip(ground, target, sha256),
-        Trouble::Descriptors => descriptors(ground, target).await?,
-        Trouble::Wiped => wiped(ground, target).await?,
-        Trouble::Stall => machine::stall(ground, target).await,
-        Trouble::ReadOnly => machine::read_only(ground, target).await?,
-        Trouble::Clock => machine::clock(ground, target).await?,
-        Trouble::Added => members::added(ground).await?,
-        Trouble::OldId => members::old_id(ground, observer, target).await?,
+        FaultKind::FlipStaged => corrupt_staged_binary(test_cluster, target, sha256),
+        FaultKind::Descriptors => limit_descriptors(test_cluster, target).await?,
+        FaultKind::Wiped => start_without_data(test_cluster, target).await?,
+        FaultKind::Stall => machine::stall_syncs(test_cluster, target).await,
+        FaultKind::ReadOnly => machine::read_only(test_cluster, target).await?,
+        FaultKind::Clock => machine::jump_clock(test_cluster, target).await?,
+        FaultKind::Added => members::add_extra_host(test_cluster).await?,
+        FaultKind::OldId => {
+            members::restart_removed_and_rejoin(test_cluster, observer, target).await?
+        }
         // Handled by the caller, which needs the time of the removal.
-        Trouble::Removed => {}
+        FaultKind::Removed => {}
     }
     Ok(())
 }
 
 /// Kills the database's supervisor. Does nothing while no database process is running.
-fn kill_supervisor(ground: &Ground, observer: &Observer, name: &str) {
-    let directory = &ground.cluster.host(name).unwrap().directory;
-    let database = observer.record().running(name).map(|it| it.life.pid);
+fn kill_supervisor(test_cluster: &FaultCluster, observer: &Observer, name: &str) {
+    let directory = &test_cluster.cluster.host(name).unwrap().directory;
+    let database = observer
+        .observations()
+        .running(name)
+        .map(|it| it.instance.pid);
     let parent = database.and_then(proc::parent);
     let words = parent.and_then(proc::command_line).unwrap_or_default();
-    let is_its = words.iter().any(|word| word == "run-database")
+    let is_supervisor = words.iter().any(|word| word == "run-database")
         && words
             .iter()
             .any(|word| Path::new(word).starts_with(directory));
-    if let Some(parent) = parent.filter(|_| is_its) {
+    if let Some(parent) = parent.filter(|_| is_supervisor) {
         stage::kill(parent);
     }
 }
 
-async fn freeze(ground: &Ground, names: &[String], time: Duration) {
+async fn freeze(test_cluster: &FaultCluster, names: &[String], time: Duration) {
     let pids: Vec<u32> = names
         .iter()
-        .filter_map(|name| ground.cluster.host(name).unwrap().daemon_pid())
+        .filter_map(|name| test_cluster.cluster.host(name).unwrap().daemon_pid())
         .collect();
     pids.iter()
         .for_each(|pid| stage::signal(*pid, Signal::STOP));
@@ -178,47 +195,58 @@ pub fn both_ways(from: &str, others: &[String]) -> Vec<(String, String)> {
 }
 
 /// Injects a fault into the network between the members.
-async fn on_the_way(ground: &Ground, trouble: Trouble, target: &str, others: &[String]) {
-    match trouble {
-        Trouble::CutOff => cut(ground, both_ways(target, others)).await,
-        Trouble::CutOneWay => cut(ground, one_way(target, others)).await,
-        Trouble::CutPair => cut(ground, both_ways(target, &others[..1])).await,
-        Trouble::Delay => {
-            ground.links.delay(DELAY);
+async fn inject_network_fault(
+    test_cluster: &FaultCluster,
+    fault: FaultKind,
+    target: &str,
+    others: &[String],
+) {
+    match fault {
+        FaultKind::CutOff => cut(test_cluster, both_ways(target, others)).await,
+        FaultKind::CutOneWay => cut(test_cluster, one_way(target, others)).await,
+        FaultKind::CutPair => cut(test_cluster, both_ways(target, &others[..1])).await,
+        FaultKind::Delay => {
+            test_cluster.links.delay(DELAY);
             sleep(FROZEN).await;
-            ground.links.heal();
+            test_cluster.links.heal();
         }
         _ => {
             for _ in 0..BREAKS {
-                ground.links.break_all();
+                test_cluster.links.break_all();
                 sleep(BREAK_EVERY).await;
             }
         }
     }
 }
 
-async fn cut(ground: &Ground, pairs: Vec<(String, String)>) {
-    ground.links.cut(pairs);
+async fn cut(test_cluster: &FaultCluster, pairs: Vec<(String, String)>) {
+    test_cluster.links.cut(pairs);
     sleep(CUT).await;
-    ground.links.heal();
+    test_cluster.links.heal();
 }
 
 /// Makes the database report unhealthy for a while, although it keeps serving.
-async fn sick(ground: &Ground, name: &str) {
-    let address = ground.cluster.host(name).unwrap().ports.database.address();
-    let say = async |fault: &str| {
+async fn fail_health_checks(test_cluster: &FaultCluster, name: &str) {
+    let address = test_cluster
+        .cluster
+        .host(name)
+        .unwrap()
+        .ports
+        .database
+        .address();
+    let set_fault = async |fault: &str| {
         let body = json!({ "fault": fault });
         // The request fails if the database is being restarted.
         let _ = http::request("POST", &address, "/fault", Some(&body)).await;
     };
-    say("never-healthy").await;
-    sleep(SICK).await;
-    say("none").await;
+    set_fault("never-healthy").await;
+    sleep(UNHEALTHY_TIME).await;
+    set_fault("none").await;
 }
 
 /// Flips one bit of the host's staged binary.
-fn flip(ground: &Ground, name: &str, sha256: &str) {
-    let directory = &ground.cluster.host(name).unwrap().directory;
+fn corrupt_staged_binary(test_cluster: &FaultCluster, name: &str, sha256: &str) {
+    let directory = &test_cluster.cluster.host(name).unwrap().directory;
     let path = directory.join("updater/artifacts").join(sha256);
     // Do nothing if the file is not staged yet or has already been used.
     if let Ok(mut bytes) = fs::read(&path)
@@ -230,8 +258,8 @@ fn flip(ground: &Ground, name: &str, sha256: &str) {
 }
 
 /// Lowers the daemon's file descriptor limit for a while, to just above its current use.
-async fn descriptors(ground: &mut Ground, name: &str) -> Result<(), String> {
-    let Some(pid) = ground.cluster.host(name).unwrap().daemon_pid() else {
+async fn limit_descriptors(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    let Some(pid) = test_cluster.cluster.host(name).unwrap().daemon_pid() else {
         return Ok(());
     };
     let open = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count) as u64;
@@ -244,34 +272,45 @@ async fn descriptors(ground: &mut Ground, name: &str) -> Result<(), String> {
     sleep(CUT).await;
     // If the daemon exited, it is restarted with the limit inherited from this process.
     let _ = prlimit(process, Resource::Nofile, before);
-    ground.restart_ended().await;
-    answers(ground, name).await
+    test_cluster.restart_exited().await;
+    wait_for_api(test_cluster, name).await
 }
 
 /// Starts a member without its data directory and checks that it exits, then restores the
 /// directory.
-async fn wiped(ground: &mut Ground, name: &str) -> Result<(), String> {
-    ground.kill(name).await;
-    let data = ground.cluster.host(name).unwrap().directory.join("updater");
+async fn start_without_data(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    test_cluster.kill(name).await;
+    let data = test_cluster
+        .cluster
+        .host(name)
+        .unwrap()
+        .directory
+        .join("updater");
     let aside = data.with_extension("aside");
     let moved = |from: &std::path::Path, to: &std::path::Path| {
         fs::rename(from, to).map_err(|why| format!("{}: {why}", from.display()))
     };
     moved(&data, &aside)?;
-    ground.start(name).await;
-    let refused = wait_for_end(ground, name).await;
-    ground.kill(name).await;
+    test_cluster.start(name).await;
+    let refused = wait_for_exit(test_cluster, name).await;
+    test_cluster.kill(name).await;
     let _ = fs::remove_dir_all(&data);
     moved(&aside, &data)?;
-    ground.start(name).await;
-    answers(ground, name).await?;
+    test_cluster.start(name).await;
+    wait_for_api(test_cluster, name).await?;
     refused
 }
 
-async fn wait_for_end(ground: &mut Ground, name: &str) -> Result<(), String> {
-    let end = tokio::time::Instant::now() + PATIENCE;
+async fn wait_for_exit(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    let end = tokio::time::Instant::now() + WAIT_TIMEOUT;
     while tokio::time::Instant::now() < end {
-        if ground.cluster.host_mut(name).unwrap().ended().is_some() {
+        if test_cluster
+            .cluster
+            .host_mut(name)
+            .unwrap()
+            .unexpected_exit()
+            .is_some()
+        {
             return Ok(());
         }
         sleep(Duration::from_millis(50)).await;
@@ -280,15 +319,15 @@ async fn wait_for_end(ground: &mut Ground, name: &str) -> Result<(), String> {
 }
 
 /// Waits until the member's API responds.
-pub async fn answers(ground: &mut Ground, name: &str) -> Result<(), String> {
-    let answered = ground.cluster.answers(name).await;
+pub async fn wait_for_api(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    let answered = test_cluster.cluster.wait_for_api(name).await;
     answered.map_err(|error| error.to_string())
 }
 
 /// Waits for a leader and returns its node name.
-pub async fn leader(ground: &Ground) -> String {
-    wait_for(PATIENCE, "a leader is elected", async || {
-        ground.cluster.leader().await.ok()
+pub async fn leader(test_cluster: &FaultCluster) -> String {
+    wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
+        test_cluster.cluster.leader().await.ok()
     })
     .await
 }

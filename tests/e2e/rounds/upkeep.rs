@@ -10,8 +10,8 @@ use aegis_updates_testbed::api::{self, Api};
 use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::secrets::Secrets;
-use aegis_updates_testbed::stage::PATIENCE;
-use aegis_updates_testbed::tape::Line;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::tape::TraceEvent;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
@@ -21,15 +21,15 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::snapshots::write;
 
 /// Slow enough to leave most of the administrator's rate limit to the round's monitors.
-const LAP: Duration = Duration::from_millis(1_000);
+const INTERVAL: Duration = Duration::from_millis(1_000);
 
-pub struct Upkeep {
+pub struct BackgroundActivity {
     stop: DropGuard,
-    snapshots: JoinHandle<Vec<Line>>,
-    cache: JoinHandle<Vec<Line>>,
+    snapshots: JoinHandle<Vec<TraceEvent>>,
+    cache: JoinHandle<Vec<TraceEvent>>,
 }
 
-impl Upkeep {
+impl BackgroundActivity {
     pub fn start(cluster: &Cluster, plan: PlanId) -> Self {
         let (api, stop) = (&cluster.api, CancellationToken::new());
         Self {
@@ -41,55 +41,55 @@ impl Upkeep {
 
     /// Stops the activity. Returns the recorded responses and the result of a search for leaked
     /// secrets.
-    pub async fn finish(self, cluster: &Cluster) -> Vec<Line> {
+    pub async fn finish(self, cluster: &Cluster) -> Vec<TraceEvent> {
         drop(self.stop);
         let mut lines = self.snapshots.await.unwrap();
         lines.extend(self.cache.await.unwrap());
         super::approved::end(cluster).await;
-        lines.extend(Secrets::of(cluster).search(cluster).await.unwrap());
+        lines.extend(Secrets::collect(cluster).search(cluster).await.unwrap());
         lines
     }
 }
 
 /// Returns the name under which a trace line is counted in the coverage table.
-pub fn counted(line: &Line) -> Option<&'static str> {
+pub fn coverage_name(line: &TraceEvent) -> Option<&'static str> {
     match line {
-        Line::Fence { .. } => Some("fences"),
-        Line::Write { status: 423, .. } => Some("fenced_writes"),
-        Line::Floor { .. } => Some("invalidations"),
-        Line::Served { .. } => Some("cached_values"),
-        Line::Searched { .. } => Some("searches_for_secrets"),
+        TraceEvent::Fence { .. } => Some("fences"),
+        TraceEvent::Write { status: 423, .. } => Some("fenced_writes"),
+        TraceEvent::CacheInvalidated { .. } => Some("invalidations"),
+        TraceEvent::Served { .. } => Some("cached_values"),
+        TraceEvent::Searched { .. } => Some("searches_for_secrets"),
         _ => None,
     }
 }
 
 /// Sends a request, and returns the body if it succeeds. Requests to a faulty member may fail.
-async fn ask(
+async fn try_request(
     api: &Api,
     member: &str,
     method: &str,
     path: &str,
     body: Option<Value>,
 ) -> Option<Value> {
-    let answer = api
-        .at(member, method, path, body.as_ref(), None)
+    let response = api
+        .request(member, method, path, body.as_ref(), None)
         .await
         .ok()?;
-    answer.status.is_success().then_some(answer.body)
+    response.status.is_success().then_some(response.body)
 }
 
 /// Proposes snapshots at each member in turn while writing to all of them. Leaves no snapshot open,
 /// unless a write fence is stuck.
-async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<Line> {
+async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<TraceEvent> {
     let (mut lines, mut fences, mut end) = (Vec::new(), BTreeMap::new(), None);
-    for (lap, member) in api.members.iter().cycle().enumerate() {
-        let listed = ask(&api, member, "GET", "/snapshots", None).await;
-        let listed = listed.map(|listed| api::read::<Snapshots>(listed).unwrap());
+    for (iteration, member) in api.members.iter().cycle().enumerate() {
+        let listed = try_request(&api, member, "GET", "/snapshots", None).await;
+        let listed = listed.map(|listed| api::parse::<Snapshots>(listed).unwrap());
         let is_idle = listed.as_ref().is_some_and(|listed| listed.pending == 0);
         for one in listed.into_iter().flat_map(|listed| listed.snapshots) {
             fences.extend(one.index.map(|index| (one.id, index)));
             if stop.is_cancelled() && one.status == SnapshotStatus::Waiting {
-                ask(
+                try_request(
                     &api,
                     member,
                     "DELETE",
@@ -102,34 +102,35 @@ async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<Line>
         if !stop.is_cancelled() {
             let proposes = async {
                 if is_idle {
-                    ask(&api, member, "POST", "/snapshots", Some(json!({}))).await;
+                    try_request(&api, member, "POST", "/snapshots", Some(json!({}))).await;
                 }
             };
             let each = api.members.iter().enumerate();
-            let writes = each.map(|(host, at)| write(&api, at, format!("w-{plan}-{lap}-{host}")));
+            let writes =
+                each.map(|(host, at)| write(&api, at, format!("w-{plan}-{iteration}-{host}")));
             let ((), written) = tokio::join!(proposes, join_all(writes));
             lines.extend(written.into_iter().flatten());
-        } else if is_idle || end.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
+        } else if is_idle || end.get_or_insert_with(Instant::now).elapsed() > WAIT_TIMEOUT {
             break;
         }
-        stop.run_until_cancelled(sleep(LAP)).await;
-        sleep(LAP / 10).await;
+        stop.run_until_cancelled(sleep(INTERVAL)).await;
+        sleep(INTERVAL / 10).await;
     }
     let fences = fences.into_iter();
-    lines.extend(fences.map(|(snapshot, index)| Line::Fence { snapshot, index }));
+    lines.extend(fences.map(|(snapshot, index)| TraceEvent::Fence { snapshot, index }));
     lines
 }
 
 /// Repeatedly caches a value on every member, invalidates it through one, and reads it before and
 /// after.
-async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) -> Vec<Line> {
+async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) -> Vec<TraceEvent> {
     let (key, mut lines) = (format!("row-{plan}"), Vec::new());
     let path = format!("/cache/{key}");
     let served = async |member: &String| {
         let asked_us = clock.now_us();
-        let cached = ask(&api, member, "GET", &path, None).await?;
+        let cached = try_request(&api, member, "GET", &path, None).await?;
         let (member, key, epoch) = (member.clone(), key.clone(), cached["epoch"].as_u64()?);
-        Some(Line::Served {
+        Some(TraceEvent::Served {
             asked_us,
             member,
             key,
@@ -139,19 +140,19 @@ async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) ->
     for (epoch, member) in (2..).zip(api.members.iter().cycle()) {
         let value = json!({ "value": "b2xk", "epoch": epoch - 1 });
         let each = api.members.iter();
-        join_all(each.map(|at| ask(&api, at, "PUT", &path, Some(value.clone())))).await;
+        join_all(each.map(|at| try_request(&api, at, "PUT", &path, Some(value.clone())))).await;
         lines.extend(served(member).await);
         let changed = Some(json!({ "keys": [key], "epoch": epoch }));
-        if ask(&api, member, "POST", "/cache/invalidations", changed)
+        if try_request(&api, member, "POST", "/cache/invalidations", changed)
             .await
             .is_some()
         {
             let (at_us, key) = (clock.now_us(), key.clone());
-            lines.push(Line::Floor { at_us, key, epoch });
+            lines.push(TraceEvent::CacheInvalidated { at_us, key, epoch });
         }
         let after = join_all(api.members.iter().map(&served)).await;
         lines.extend(after.into_iter().flatten());
-        if stop.run_until_cancelled(sleep(LAP)).await.is_none() {
+        if stop.run_until_cancelled(sleep(INTERVAL)).await.is_none() {
             break;
         }
     }

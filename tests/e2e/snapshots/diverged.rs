@@ -8,25 +8,25 @@ use aegis_updates_core::base::limits::FENCE_MAX;
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{PATIENCE, told, typed};
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::wait::wait_until;
-use aegis_updates_testbed::tape::Line;
+use aegis_updates_testbed::tape::TraceEvent;
 use futures_util::future::join_all;
 use rocksdb::{DB, Options};
 use tokio::time::sleep;
 
-use super::{clients, ended, fence, judged, propose, write};
+use super::{check_fences, clients, fence, propose, wait_for_end, write};
 
 /// Each member receives `BATCHES` times `AT_ONCE` writes, which is exactly one token's burst limit.
 const BATCHES: usize = 10;
 const AT_ONCE: usize = 10;
 /// Delay between writes while waiting for the fence to be lifted.
-const LAP: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Flips a bit in a member's stored state. As with a memory error before the write, the store's
 /// checksums stay valid.
-async fn flip(cluster: &mut Cluster, name: &str, bit: u8) {
-    told(cluster, name, &["scope", "show", "shop"]).await;
+async fn flip_state_bit(cluster: &mut Cluster, name: &str, bit: u8) {
+    run_cli_ok(cluster, name, &["scope", "show", "shop"]).await;
     let host = cluster.host_mut(name).unwrap();
     host.stop().await.unwrap();
     {
@@ -39,24 +39,24 @@ async fn flip(cluster: &mut Cluster, name: &str, bit: u8) {
         store.put_cf(&state, "scope/shop", row).unwrap();
     }
     cluster.start_daemon(name).unwrap();
-    cluster.answers(name).await.unwrap();
-    told(cluster, name, &["scope", "show", "shop"]).await;
+    cluster.wait_for_api(name).await.unwrap();
+    run_cli_ok(cluster, name, &["scope", "show", "shop"]).await;
 }
 
 /// Sends a hundred writes that must all be fenced, then keeps writing until one is acknowledged.
-async fn writes_through_the_fence(api: &Api, host: usize) -> Vec<Line> {
+async fn writes_through_the_fence(api: &Api, host: usize) -> Vec<TraceEvent> {
     let nth = |number| write(api, &api.members[0], format!("w-{host}-{number}"));
     let mut lines = Vec::new();
     for batch in 0..BATCHES {
         let at_once = (0..AT_ONCE).map(|number| nth(batch * AT_ONCE + number));
         lines.extend(join_all(at_once).await.into_iter().flatten());
     }
-    let is = |line: &Line, wanted| matches!(line, Line::Write { status, .. } if *status == wanted);
+    let is = |line: &TraceEvent, wanted| matches!(line, TraceEvent::Write { status, .. } if *status == wanted);
     let fenced = lines.iter().filter(|line| is(line, 423)).count();
     assert_eq!(fenced, BATCHES * AT_ONCE, "{lines:?}");
     let mut number = lines.len();
-    wait_until(PATIENCE, "a write is acknowledged", async || {
-        sleep(LAP).await;
+    wait_until(WAIT_TIMEOUT, "a write is acknowledged", async || {
+        sleep(RETRY_INTERVAL).await;
         number += 1;
         lines.extend(nth(number).await);
         lines.iter().any(|line| is(line, 201))
@@ -68,17 +68,17 @@ async fn writes_through_the_fence(api: &Api, host: usize) -> Vec<Line> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_bit_is_reported_and_a_fence_refuses_every_write_until_its_bound() {
+async fn divergence_is_reported_and_write_fence_times_out() {
     let mut cluster = stage::cluster().await;
     let writers = clients(&cluster, "writer").await;
-    told(&cluster, "n3", &["scope", "set", "shop", "--nodes", "n2"]).await;
-    flip(&mut cluster, "n3", 0b001).await;
+    run_cli_ok(&cluster, "n3", &["scope", "set", "shop", "--nodes", "n2"]).await;
+    flip_state_bit(&mut cluster, "n3", 0b001).await;
     let first = propose(&cluster.api, "first").await;
-    let first = ended(&cluster.api, first.id).await;
+    let first = wait_for_end(&cluster.api, first.id).await;
     assert_eq!(first.status, SnapshotStatus::Committed);
-    wait_until(PATIENCE, "status names it", async || {
-        let said = String::from_utf8(typed(&cluster, "n1", &["status"]).await.stdout).unwrap();
-        let first = said.lines().next().unwrap_or_default();
+    wait_until(WAIT_TIMEOUT, "status names it", async || {
+        let stdout = String::from_utf8(run_cli(&cluster, "n1", &["status"]).await.stdout).unwrap();
+        let first = stdout.lines().next().unwrap_or_default();
         ["ATTENTION", "n3", "has diverged"]
             .iter()
             .all(|word| first.contains(word))
@@ -87,13 +87,13 @@ async fn a_flipped_bit_is_reported_and_a_fence_refuses_every_write_until_its_bou
 
     // No two members agree now, so the next snapshot can end only by timing out, although all are
     // reachable.
-    flip(&mut cluster, "n2", 0b100).await;
+    flip_state_bit(&mut cluster, "n2", 0b100).await;
     let second = propose(&cluster.api, "second").await;
     let each = writers.iter().zip(0..);
     let each = each.map(|(api, host)| writes_through_the_fence(api, host));
     let mut lines = join_all(each).await.concat();
     lines.extend([fence(&first), fence(&second)]);
-    let second = ended(&cluster.api, second.id).await;
+    let second = wait_for_end(&cluster.api, second.id).await;
     assert_eq!(second.status, SnapshotStatus::Aborted);
-    assert!(judged(&cluster, lines).await >= FENCE_MAX.0);
+    assert!(check_fences(&cluster, lines).await >= FENCE_MAX.0);
 }

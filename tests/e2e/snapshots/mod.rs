@@ -6,25 +6,25 @@
 mod diverged;
 mod struck;
 
-use aegis_updates_api::snapshots::{ShownSnapshot, Snapshot, Snapshots};
+use aegis_updates_api::snapshots::{Snapshot, Snapshots, StateSnapshotResponse};
 use aegis_updates_core::base::ids::SnapshotId;
 use aegis_updates_core::base::limits::FENCE_MAX;
 use aegis_updates_testbed::api::{self, Api};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::rules::i19;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
-use aegis_updates_testbed::tape::{Line, Tape};
+use aegis_updates_testbed::tape::{Trace, TraceEvent};
 use serde_json::json;
 
 /// Creates an administrator client that calls only this member and has its own rate limit.
 async fn client_of(cluster: &Cluster, host: usize, name: &str) -> Api {
     let id = format!("{name}-{host}");
     let body = json!({ "role": "admin", "id": id });
-    let made = cluster.api.post("/tokens", &body, &id, PATIENCE).await;
+    let created = cluster.api.post("/tokens", &body, &id, WAIT_TIMEOUT).await;
     Api {
-        token: made.unwrap()["secret"].as_str().unwrap().to_owned(),
+        token: created.unwrap()["secret"].as_str().unwrap().to_owned(),
         members: vec![cluster.api.members[host].clone()],
     }
 }
@@ -35,32 +35,34 @@ async fn clients(cluster: &Cluster, name: &str) -> [Api; 3] {
 }
 
 /// Sends one write that is subject to the fence. Returns `None` if there was no response.
-pub async fn write(api: &Api, member: &str, token: String) -> Option<Line> {
+pub async fn write(api: &Api, member: &str, token: String) -> Option<TraceEvent> {
     let body = json!({ "role": "viewer", "id": token });
-    let answer = api.at(member, "POST", "/tokens", Some(&body), None).await;
-    let answer = answer.ok()?;
-    let status = answer.status.as_u16();
-    assert_eq!(status == 423, answer.body["code"] == "writer_fenced");
-    Some(Line::Write { token, status })
+    let response = api
+        .request(member, "POST", "/tokens", Some(&body), None)
+        .await;
+    let response = response.ok()?;
+    let status = response.status.as_u16();
+    assert_eq!(status == 423, response.body["code"] == "writer_fenced");
+    Some(TraceEvent::Write { token, status })
 }
 
 async fn propose(api: &Api, key: &str) -> Snapshot {
-    let answer = api.post("/snapshots", &json!({}), key, PATIENCE).await;
-    let proposed: ShownSnapshot = api::read(answer.unwrap()).unwrap();
+    let response = api.post("/snapshots", &json!({}), key, WAIT_TIMEOUT).await;
+    let proposed: StateSnapshotResponse = api::parse(response.unwrap()).unwrap();
     proposed.snapshot
 }
 
-async fn ended(api: &Api, id: SnapshotId) -> Snapshot {
-    wait_for(PATIENCE, "the snapshot has ended", async || {
-        let all: Snapshots = api::read(api.get("/snapshots", PATIENCE).await.ok()?).unwrap();
+async fn wait_for_end(api: &Api, id: SnapshotId) -> Snapshot {
+    wait_for(WAIT_TIMEOUT, "the snapshot has ended", async || {
+        let all: Snapshots = api::parse(api.get("/snapshots", WAIT_TIMEOUT).await.ok()?).unwrap();
         let mut all = all.snapshots.into_iter();
         all.find(|one| one.id == id && !one.status.is_open())
     })
     .await
 }
 
-fn fence(of: &Snapshot) -> Line {
-    Line::Fence {
+fn fence(of: &Snapshot) -> TraceEvent {
+    TraceEvent::Fence {
         snapshot: of.id,
         index: of.index.unwrap(),
     }
@@ -68,21 +70,21 @@ fn fence(of: &Snapshot) -> Line {
 
 /// Checks the recorded writes and fences against the journal. Returns the longest fence's duration
 /// in milliseconds.
-async fn judged(cluster: &Cluster, lines: Vec<Line>) -> u64 {
+async fn check_fences(cluster: &Cluster, lines: Vec<TraceEvent>) -> u64 {
     let mut journal = Journal::new(cluster.api.clone());
-    journal.read_on().await.unwrap();
-    let mut tape = Tape {
-        lines,
-        ..Tape::default()
+    journal.fetch_new().await.unwrap();
+    let mut tape = Trace {
+        events: lines,
+        ..Trace::default()
     };
     tape.add_facts(&journal.records);
     assert_eq!(i19::check(&tape), Vec::<String>::new());
     let answered = |wanted| {
-        tape.writes()
+        tape.token_requests()
             .filter(|(_, status)| *status == wanted)
             .count()
     };
-    let longest = i19::longest_ms(&tape);
+    let longest = i19::longest_fence_ms(&tape);
     println!(
         "{} writes were acknowledged and {} fenced; the longest fence was up for {longest} ms of the \
          cluster's time, and one is due to come down after {FENCE_MAX}",

@@ -14,16 +14,16 @@ use tokio_util::sync::CancellationToken;
 
 pub const STATE: &str = "/cluster?consistency=local&digest=true";
 /// A principal is limited to 50 requests per second on each member.
-const PACE: Duration = Duration::from_millis(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(120);
 
 /// A background task that polls all members concurrently.
-pub struct Asking {
+pub struct DigestPoller {
     stop: CancellationToken,
-    task: JoinHandle<Vec<Said>>,
+    task: JoinHandle<Vec<DigestSample>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Said {
+pub struct DigestSample {
     index: u64,
     digest: String,
     member: String,
@@ -33,42 +33,42 @@ pub struct Said {
 
 /// The result of comparing the samples.
 #[derive(Debug, Default)]
-pub struct Compared {
+pub struct Comparison {
     /// The number of indexes at which at least two members were sampled.
     pub indexes: usize,
     /// How many of those had samples from both builds.
     pub across: usize,
     /// The samples of each index at which the digests differ.
-    pub apart: Vec<Vec<Said>>,
+    pub mismatches: Vec<Vec<DigestSample>>,
 }
 
-impl Asking {
+impl DigestPoller {
     pub fn start(api: Api) -> Self {
         let stop = CancellationToken::new();
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
-            let mut said = Vec::new();
+            let mut sampled = Vec::new();
             while !stopped.is_cancelled() {
                 let members = api.members.iter();
-                let asked = members.map(|member| api.at(member, "GET", STATE, None, None));
+                let requests = members.map(|member| api.request(member, "GET", STATE, None, None));
                 // A member does not respond while its daemon is being replaced.
-                let answers = join_all(asked).await.into_iter().flatten();
-                said.extend(answers.filter_map(|answer| read(&answer.body)));
-                sleep(PACE).await;
+                let answers = join_all(requests).await.into_iter().flatten();
+                sampled.extend(answers.filter_map(|answer| read(&answer.body)));
+                sleep(POLL_INTERVAL).await;
             }
-            said
+            sampled
         });
         Self { stop, task }
     }
 
-    pub async fn finish(self) -> Compared {
+    pub async fn finish(self) -> Comparison {
         self.stop.cancel();
         compare(self.task.await.unwrap())
     }
 }
 
-fn read(body: &Value) -> Option<Said> {
-    Some(Said {
+fn read(body: &Value) -> Option<DigestSample> {
+    Some(DigestSample {
         index: body["state"]["index"].as_u64()?,
         digest: body["state"]["digest"].as_str()?.to_owned(),
         member: body["asked"]["node"].as_str()?.to_owned(),
@@ -76,57 +76,57 @@ fn read(body: &Value) -> Option<Said> {
     })
 }
 
-pub fn compare(said: Vec<Said>) -> Compared {
-    let mut by_index: BTreeMap<u64, BTreeSet<Said>> = BTreeMap::new();
-    for one in said {
+pub fn compare(sampled: Vec<DigestSample>) -> Comparison {
+    let mut by_index: BTreeMap<u64, BTreeSet<DigestSample>> = BTreeMap::new();
+    for one in sampled {
         by_index.entry(one.index).or_default().insert(one);
     }
-    let count = |of: &BTreeSet<Said>, part: fn(&Said) -> String| {
+    let count = |of: &BTreeSet<DigestSample>, part: fn(&DigestSample) -> String| {
         of.iter().map(part).collect::<BTreeSet<_>>().len()
     };
-    let mut compared = Compared::default();
-    for said in by_index.into_values() {
-        let digests = count(&said, |one| one.digest.clone());
-        compared.indexes += usize::from(count(&said, |one| one.member.clone()) > 1);
-        compared.across += usize::from(count(&said, |one| one.build.to_string()) > 1);
+    let mut compared = Comparison::default();
+    for sampled in by_index.into_values() {
+        let digests = count(&sampled, |one| one.digest.clone());
+        compared.indexes += usize::from(count(&sampled, |one| one.member.clone()) > 1);
+        compared.across += usize::from(count(&sampled, |one| one.build.to_string()) > 1);
         if digests > 1 {
-            compared.apart.push(said.into_iter().collect());
+            compared.mismatches.push(sampled.into_iter().collect());
         }
     }
     compared
 }
 
-impl fmt::Display for Compared {
+impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             indexes,
             across,
-            apart,
+            mismatches,
         } = self;
         write!(
             f,
             "indexes={indexes} across-builds={across} apart={}",
-            apart.len()
+            mismatches.len()
         )
     }
 }
 
 #[test]
-fn another_digest_at_the_same_index_is_found() {
-    let said = |member: &str, index, digest: &str, build| Said {
+fn detects_digest_mismatch_at_same_index() {
+    let sampled = |member: &str, index, digest: &str, build| DigestSample {
         index,
         digest: digest.to_owned(),
         member: member.to_owned(),
         build,
     };
     let good = vec![
-        said("n1", 7, "aa", 1),
-        said("n2", 7, "aa", 2),
-        said("n2", 8, "bb", 2),
+        sampled("n1", 7, "aa", 1),
+        sampled("n2", 7, "aa", 2),
+        sampled("n2", 8, "bb", 2),
     ];
     let compared = compare(good.clone());
-    let found = (compared.indexes, compared.across, compared.apart.len());
+    let found = (compared.indexes, compared.across, compared.mismatches.len());
     assert_eq!(found, (1, 1, 0));
-    let bad = [good, vec![said("n3", 8, "cc", 2)]].concat();
-    assert_eq!(compare(bad).apart.len(), 1);
+    let bad = [good, vec![sampled("n3", 8, "cc", 2)]].concat();
+    assert_eq!(compare(bad).mismatches.len(), 1);
 }

@@ -11,21 +11,21 @@ use std::process::Stdio;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_host::marker;
-use aegis_updates_testbed::stage::PATIENCE;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::timings::Timings;
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 
-use self::digests::{Asking, Compared};
+use self::digests::{Comparison, DigestPoller};
 use self::processes::DatabasePids;
-use self::scene::{Build, Scene};
+use self::scene::{Build, MixedCluster};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// Long enough to replace a daemon while one node is being updated.
 const SOAK: Millis = Millis(2_500);
 /// Generous, because this test is not about timeouts and the machine may be busy.
-const PATIENT: Millis = Millis(40_000);
+const LONG_TIMEOUT: Millis = Millis(40_000);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a released build: cargo xtask upgrade"]
@@ -33,13 +33,13 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
     let begun = Instant::now();
     let mut timings = Timings::DEMO;
     timings.soak = SOAK;
-    timings.verify = PATIENT;
-    timings.rejoin = PATIENT;
-    timings.health_grace = PATIENT;
-    timings.quorum_loss_grace = PATIENT;
-    let mut scene = Scene::form(timings).await;
+    timings.verify = LONG_TIMEOUT;
+    timings.rejoin = LONG_TIMEOUT;
+    timings.health_grace = LONG_TIMEOUT;
+    timings.quorum_loss_grace = LONG_TIMEOUT;
+    let mut scene = MixedCluster::form(timings).await;
     let pids = DatabasePids::watch(&scene.cluster);
-    let asking = Asking::start(scene.cluster.api.clone());
+    let poller = DigestPoller::start(scene.cluster.api.clone());
 
     upgrade_in_mid_roll(&mut scene).await;
     downgrade_in_mid_roll(&mut scene).await;
@@ -50,90 +50,94 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
         "each database starts once at first, and once per roll"
     );
     finalize(&mut scene).await;
-    an_old_daemon_is_refused(&mut scene).await;
+    check_old_daemon_refuses_to_start(&mut scene).await;
     println!(
         "database PIDs after four more daemon starts:         {:?}",
         pids.seen()
     );
     assert_eq!(pids.seen(), after_rolls);
     let plan = scene.begin_plan("1.3.0", &["n1"]).await;
-    scene.completes(&plan).await;
+    scene.wait_for_completion(&plan).await;
 
-    let compared = asking.finish().await;
-    let Compared {
+    let compared = poller.finish().await;
+    let Comparison {
         indexes, across, ..
     } = compared;
     let (exchanged, seconds) = (scene.exchanged, begun.elapsed().as_secs());
     println!(
         "net two-builds: runs=1 violations={} seconds={seconds} faults: exchanged-daemon={exchanged} \
          refused-start=2 covered: plans=3 compared-indexes={indexes} across-builds={across}",
-        compared.apart.len()
+        compared.mismatches.len()
     );
-    let what = format!("states apart: {:#?}", compared.apart);
-    scene.must(compared.apart.is_empty(), &what).await;
+    let what = format!("states apart: {:#?}", compared.mismatches);
+    scene.ensure(compared.mismatches.is_empty(), &what).await;
     let what = format!("too little was compared: {compared}");
-    scene.must(indexes >= 10 && across >= 2, &what).await;
+    scene.ensure(indexes >= 10 && across >= 2, &what).await;
 }
 
 /// The cluster cannot be finalized until the last daemon is upgraded.
-async fn upgrade_in_mid_roll(scene: &mut Scene) {
+async fn upgrade_in_mid_roll(scene: &mut MixedCluster) {
     let plan = scene.begin_plan("1.1.0", &NAMES).await;
     for (at, name) in NAMES.into_iter().enumerate() {
-        live(scene, &plan, at == 0).await;
-        scene.exchange(name, Build::Current).await;
+        plan_in_progress(scene, &plan, at == 0).await;
+        scene.replace_daemon(name, Build::Current).await;
         if at < 2 {
-            refused(scene, &NAMES[at + 1..]).await;
+            assert_finalize_rejected(scene, &NAMES[at + 1..]).await;
         }
     }
-    scene.completes(&plan).await;
-    version_is(scene, 1).await;
+    scene.wait_for_completion(&plan).await;
+    wait_for_version(scene, 1).await;
 }
 
-async fn downgrade_in_mid_roll(scene: &mut Scene) {
+async fn downgrade_in_mid_roll(scene: &mut MixedCluster) {
     let plan = scene.begin_plan("1.2.0", &NAMES).await;
     for (at, name) in NAMES.into_iter().enumerate() {
-        live(scene, &plan, at == 0).await;
-        scene.exchange(name, Build::Released).await;
-        refused(scene, &NAMES[..=at]).await;
+        plan_in_progress(scene, &plan, at == 0).await;
+        scene.replace_daemon(name, Build::Released).await;
+        assert_finalize_rejected(scene, &NAMES[..=at]).await;
     }
-    scene.completes(&plan).await;
-    version_is(scene, 1).await;
+    scene.wait_for_completion(&plan).await;
+    wait_for_version(scene, 1).await;
 }
 
-async fn finalize(scene: &mut Scene) {
+async fn finalize(scene: &mut MixedCluster) {
     for name in NAMES {
-        scene.exchange(name, Build::Current).await;
+        scene.replace_daemon(name, Build::Current).await;
     }
     // Retry, because a new leader learns the hosts' versions from reports that arrive once a
     // second.
     let member = scene.address("n1");
-    let ask = json!({});
+    let empty_body = json!({});
     let raised = scene
-        .until(PATIENCE, "the version is raised", async |scene| {
+        .until(WAIT_TIMEOUT, "the version is raised", async |scene| {
             let path = "/cluster/finalize";
-            let answer = scene.ask(&member, "POST", path, Some(&ask)).await?;
-            answer.status.is_success().then_some(answer.body)
+            let response = scene
+                .request(&member, "POST", path, Some(&empty_body))
+                .await?;
+            response.status.is_success().then_some(response.body)
         })
         .await;
     scene
-        .must(raised["version"] == 2, &format!("raised: {raised}"))
+        .ensure(raised["version"] == 2, &format!("raised: {raised}"))
         .await;
-    version_is(scene, 2).await;
+    wait_for_version(scene, 2).await;
     let again = scene
-        .settled("n2", "/cluster/finalize", &json!({ "version": 2 }))
+        .post_until_available("n2", "/cluster/finalize", &json!({ "version": 2 }))
         .await;
     let unchanged = again.status == 200 && again.body["changed"] == false;
-    scene.must(unchanged, &format!("again: {again:?}")).await;
+    scene.ensure(unchanged, &format!("again: {again:?}")).await;
     let lower = scene
-        .settled("n3", "/cluster/finalize", &json!({ "version": 1 }))
+        .post_until_available("n3", "/cluster/finalize", &json!({ "version": 1 }))
         .await;
-    let kept = lower.status == 409 && lower.body["code"] == "cluster_version";
-    scene.must(kept, &format!("lower: {lower:?}")).await;
+    let unchanged_version = lower.status == 409 && lower.body["code"] == "cluster_version";
+    scene
+        .ensure(unchanged_version, &format!("lower: {lower:?}"))
+        .await;
 }
 
 /// The released build stops at the marker. If an operator removes the marker, as its message
 /// suggests, it stops at the store.
-async fn an_old_daemon_is_refused(scene: &mut Scene) {
+async fn check_old_daemon_refuses_to_start(scene: &mut MixedCluster) {
     let host = scene.cluster.host_mut("n2").unwrap();
     host.stop().await.unwrap();
     let marker = marker::path(&host.install_path());
@@ -143,54 +147,54 @@ async fn an_old_daemon_is_refused(scene: &mut Scene) {
             .arg(host.config_path())
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        let output = timeout(PATIENCE, old.output()).await.unwrap().unwrap();
+        let output = timeout(WAIT_TIMEOUT, old.output()).await.unwrap().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(stderr.contains(message), "{stderr}");
         assert_eq!(output.status.code(), Some(code), "{stderr}");
         std::fs::remove_file(&marker).unwrap();
     }
     scene.start("n2", Build::Current).await;
-    version_is(scene, 2).await;
+    wait_for_version(scene, 2).await;
 }
 
 /// Prints the plan's status. If `certain`, the plan has just started and must be in progress. On a
 /// fast machine it may end before the later daemon swaps.
-async fn live(scene: &Scene, plan: &str, certain: bool) {
+async fn plan_in_progress(scene: &MixedCluster, plan: &str, certain: bool) {
     let status = scene.status(plan).await.unwrap_or_default();
     println!("{plan} is {status} while a daemon is exchanged");
-    let live = status == "InProgress";
+    let plan_in_progress = status == "InProgress";
     scene
-        .must(live || !certain, &format!("{plan} is {status}"))
+        .ensure(plan_in_progress || !certain, &format!("{plan} is {status}"))
         .await;
 }
 
 /// Asserts that every member rejects `finalize`, and names the `old` members as the reason.
-async fn refused(scene: &Scene, old: &[&str]) {
+async fn assert_finalize_rejected(scene: &MixedCluster, old: &[&str]) {
     for name in NAMES {
-        let answer = scene
-            .settled(name, "/cluster/finalize", &json!({ "version": 2 }))
+        let response = scene
+            .post_until_available(name, "/cluster/finalize", &json!({ "version": 2 }))
             .await;
         let named = |node: &&str| {
-            let members = answer.body["details"]["members"].as_array();
+            let members = response.body["details"]["members"].as_array();
             let is = |member: &Value| member["node"] == **node;
             members.is_some_and(|members| members.iter().any(is))
         };
-        let well = answer.status == 409
-            && answer.body["code"] == "version_unsupported"
+        let as_expected = response.status == 409
+            && response.body["code"] == "version_unsupported"
             && old.iter().all(named);
-        let what = format!("finalize at {name}, {old:?} being old: {answer:?}");
-        scene.must(well, &what).await;
+        let what = format!("finalize at {name}, {old:?} being old: {response:?}");
+        scene.ensure(as_expected, &what).await;
     }
 }
 
-async fn version_is(scene: &Scene, version: u64) {
+async fn wait_for_version(scene: &MixedCluster, version: u64) {
     for name in NAMES {
         let member = scene.address(name);
         let what = format!("{name} is at version {version}");
         scene
-            .until(PATIENCE, &what, async |scene| {
-                let answer = scene.ask(&member, "GET", "/cluster", None).await?;
-                (answer.body["version"] == version).then_some(())
+            .until(WAIT_TIMEOUT, &what, async |scene| {
+                let response = scene.request(&member, "GET", "/cluster", None).await?;
+                (response.body["version"] == version).then_some(())
             })
             .await;
     }

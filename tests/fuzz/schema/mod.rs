@@ -14,7 +14,7 @@ use std::time::Duration;
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_server::http::api::Api;
+use aegis_updates_server::http::api::ApiState;
 use aegis_updates_server::http::middleware::limiter::Limiter;
 use aegis_updates_server::http::openapi;
 use aegis_updates_server::http::router::router;
@@ -26,15 +26,15 @@ use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use watch::Watch;
+use watch::Monitor;
 
-use crate::number;
+use crate::env_number;
 
 /// The environment variable with the path of the Python interpreter that `cargo xtask setup`
 /// installs. schemathesis is in the same directory.
-const VARIABLE: &str = "TESTED_PYTHON";
+const PYTHON_VARIABLE: &str = "TESTED_PYTHON";
 /// The time limit for a run. A run of the default length takes about a tenth of it.
-const LIMIT: Duration = Duration::from_secs(500);
+const RUN_TIMEOUT: Duration = Duration::from_secs(500);
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
                       response_headers_conformance,response_schema_conformance,negative_data_rejection,\
                       unsupported_method,ignored_auth";
@@ -44,7 +44,7 @@ async fn schema_as_an_administrator() {
     let Some(watch) = run(Role::Admin, "examples,coverage,fuzzing,stateful", 8).await else {
         return;
     };
-    assert!(watch.answered(201) > 0 && watch.answered(422) > 0);
+    assert!(watch.status_count(201) > 0 && watch.status_count(422) > 0);
     assert!(watch.changed() > 0, "an administrator changed nothing");
 }
 
@@ -54,14 +54,18 @@ async fn schema_as_a_viewer() {
     let Some(watch) = run(Role::Viewer, "coverage,fuzzing", 4).await else {
         return;
     };
-    assert!(watch.answered(403) >= 100, "statuses: {}", watch.statuses());
+    assert!(
+        watch.status_count(403) >= 100,
+        "statuses: {}",
+        watch.statuses()
+    );
     assert_eq!(watch.changed(), 0, "a viewer changed something");
 }
 
 /// Fuzzes a one-member cluster with a token of `role`. Returns `None` if schemathesis is not
 /// installed.
-async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Watch>> {
-    let python = std::env::var_os(VARIABLE).map(PathBuf::from);
+async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Monitor>> {
+    let python = std::env::var_os(PYTHON_VARIABLE).map(PathBuf::from);
     let program = python.map(|python| python.with_file_name("schemathesis"));
     let Some(program) = program.filter(|program| program.exists()) else {
         println!(
@@ -69,8 +73,8 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Watch>> {
         );
         return None;
     };
-    let rig = Rig::of(1).await;
-    rig.must(
+    let rig = Rig::with_nodes(1).await;
+    rig.must_apply(
         ME,
         token("spare", "aut_spare", Permission::Role(Role::Viewer)),
     )
@@ -79,8 +83,8 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Watch>> {
         allow_downtime: true,
         ..Strategy::default()
     };
-    rig.create(spec(None, strategy)).await;
-    let watch = Arc::new(Watch::new(rig));
+    rig.create_plan(spec(None, strategy)).await;
+    let watch = Arc::new(Monitor::new(rig));
     let stop = CancellationToken::new();
     let address = serve(&watch, &stop).await;
     let fuzzing = fuzz(
@@ -88,41 +92,41 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Watch>> {
         &address,
         role,
         phases,
-        number("EXAMPLES", examples),
+        env_number("EXAMPLES", examples),
     );
-    let output = timeout(LIMIT, fuzzing)
+    let output = timeout(RUN_TIMEOUT, fuzzing)
         .await
         .expect("schemathesis finishes in time");
     stop.cancel();
-    let wrong = watch.wrong();
+    let violations = watch.violations();
     println!(
         "net schema: runs={} violations={} seconds={} faults: {} covered: {role} {phases}",
         watch.requests(),
-        wrong.len() + usize::from(!output.status.success()),
+        violations.len() + usize::from(!output.status.success()),
         watch.seconds(),
         watch.statuses(),
     );
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(wrong.is_empty(), "{}\n{said}", wrong.join("\n"));
-    let failed = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}\n{failed}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(violations.is_empty(), "{}\n{stdout}", violations.join("\n"));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stdout}\n{stderr}");
     // A run makes about 2,000 requests. Without this many successes and rejections, it has not
     // exercised the API.
-    let met = |status, least| watch.answered(status) >= least;
+    let saw_at_least = |status, least| watch.status_count(status) >= least;
     assert!(
-        met(200, 100) && met(400, 100),
+        saw_at_least(200, 100) && saw_at_least(400, 100),
         "statuses: {}",
         watch.statuses()
     );
     Some(watch)
 }
 
-async fn serve(watch: &Arc<Watch>, stop: &CancellationToken) -> String {
-    let api = Api::with_limiter(
+async fn serve(watch: &Arc<Monitor>, stop: &CancellationToken) -> String {
+    let api = ApiState::with_limiter(
         watch.rig().member_service.clone(),
         Limiter::new(1_000_000, 1_000_000),
     );
-    let watched = router(&api).layer(from_fn_with_state(watch.clone(), watch::look));
+    let watched = router(&api).layer(from_fn_with_state(watch.clone(), watch::check_request));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
     tokio::spawn(serve_tcp(listener, None, watched, stop.clone()));
@@ -130,7 +134,7 @@ async fn serve(watch: &Arc<Watch>, stop: &CancellationToken) -> String {
 }
 
 async fn fuzz(program: &PathBuf, address: &str, role: Role, phases: &str, examples: u64) -> Output {
-    let own = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fuzz/schema");
+    let hooks_dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fuzz/schema");
     let bearer = format!("Authorization: Bearer {}", secret_of(role));
     let scratch = tempfile::tempdir().expect("a directory");
     let mut command = Command::new(program);
@@ -147,7 +151,7 @@ async fn fuzz(program: &PathBuf, address: &str, role: Role, phases: &str, exampl
         .args(["--suppress-health-check=all", "--request-timeout=60"])
         .args(["--warnings=off", "--no-color"])
         .env("SCHEMATHESIS_HOOKS", "hooks")
-        .env("PYTHONPATH", own)
+        .env("PYTHONPATH", hooks_dir)
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .current_dir(scratch.path())
         .kill_on_drop(true);

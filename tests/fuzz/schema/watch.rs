@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use aegis_updates_testbed::in_process::rig::{LATE, Rig};
+use aegis_updates_testbed::in_process::rig::{Rig, TIMEOUT};
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::response::Parts;
@@ -17,26 +17,26 @@ use tokio::time::Instant;
 const SHOWN_MAX: usize = 5;
 
 /// The member under test, with statistics on the requests that it has handled.
-pub struct Watch {
+pub struct Monitor {
     rig: Rig,
-    began: Instant,
-    alone: tokio::sync::Mutex<()>,
-    seen: Mutex<Seen>,
+    started: Instant,
+    request_lock: tokio::sync::Mutex<()>,
+    seen: Mutex<RequestStats>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct RequestStats {
     statuses: BTreeMap<u16, u64>,
     changed: u64,
-    wrong: Vec<String>,
+    violations: Vec<String>,
 }
 
-impl Watch {
+impl Monitor {
     pub fn new(rig: Rig) -> Self {
         Self {
             rig,
-            began: Instant::now(),
-            alone: tokio::sync::Mutex::default(),
+            started: Instant::now(),
+            request_lock: tokio::sync::Mutex::default(),
             seen: Mutex::default(),
         }
     }
@@ -49,7 +49,7 @@ impl Watch {
         self.locked().statuses.values().sum()
     }
 
-    pub fn answered(&self, status: u16) -> u64 {
+    pub fn status_count(&self, status: u16) -> u64 {
         self.locked().statuses.get(&status).copied().unwrap_or(0)
     }
 
@@ -58,9 +58,9 @@ impl Watch {
         self.locked().changed
     }
 
-    pub fn wrong(&self) -> Vec<String> {
+    pub fn violations(&self) -> Vec<String> {
         self.locked()
-            .wrong
+            .violations
             .iter()
             .take(SHOWN_MAX)
             .cloned()
@@ -75,29 +75,33 @@ impl Watch {
     }
 
     pub fn seconds(&self) -> u64 {
-        self.began.elapsed().as_secs()
+        self.started.elapsed().as_secs()
     }
 
-    fn locked(&self) -> MutexGuard<'_, Seen> {
+    fn locked(&self) -> MutexGuard<'_, RequestStats> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Passes a request to the API, and records a violation if it causes a server error or is rejected
 /// after changing the state.
-pub async fn look(State(watch): State<Arc<Watch>>, request: Request, next: Next) -> Response<Body> {
-    let _alone = watch.alone.lock().await;
+pub async fn check_request(
+    State(watch): State<Arc<Monitor>>,
+    request: Request,
+    next: Next,
+) -> Response<Body> {
+    let _guard = watch.request_lock.lock().await;
     let (parts, body) = request.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes());
     let body = body.unwrap_or_default();
-    let asked = format!(
+    let request_text = format!(
         "{} {} {}",
         parts.method,
         parts.uri,
         String::from_utf8_lossy(&body)
     );
-    let before = watch.rig.print();
-    let again = || {
+    let before = watch.rig.fingerprint();
+    let send = || {
         let mut request = Request::new(Body::from(body.clone()));
         *request.method_mut() = parts.method.clone();
         *request.uri_mut() = parts.uri.clone();
@@ -106,21 +110,23 @@ pub async fn look(State(watch): State<Arc<Watch>>, request: Request, next: Next)
         *request.extensions_mut() = parts.extensions.clone();
         next.clone().run(request)
     };
-    let late = Instant::now() + LATE;
-    let mut response = ended(again().await).await;
-    while is_starved(&response) && Instant::now() < late {
-        response = ended(again().await).await;
+    let deadline = Instant::now() + TIMEOUT;
+    let mut response = read_response(send().await).await;
+    while is_starved(&response) && Instant::now() < deadline {
+        response = read_response(send().await).await;
     }
     let status = response.0.status;
-    let after = watch.rig.print();
+    let after = watch.rig.fingerprint();
     let mut seen = watch.locked();
     *seen.statuses.entry(status.as_u16()).or_default() += 1;
     let same = before == after;
     seen.changed += u64::from(!same);
     if status.is_server_error() || (status.is_client_error() && !same) {
-        let told = String::from_utf8_lossy(&response.1).into_owned();
-        seen.wrong
-            .push(format!("{asked}: {status} {told}; changed: {}", !same));
+        let response_text = String::from_utf8_lossy(&response.1).into_owned();
+        seen.violations.push(format!(
+            "{request_text}: {status} {response_text}; changed: {}",
+            !same
+        ));
     }
     drop(seen);
     Response::from_parts(response.0, Body::from(response.1))
@@ -137,7 +143,7 @@ fn is_starved((parts, body): &(Parts, Bytes)) -> bool {
 
 /// Reads the whole response. An event stream lasts as long as its plan, so it is replaced with a
 /// single final event.
-async fn ended(response: Response<Body>) -> (Parts, Bytes) {
+async fn read_response(response: Response<Body>) -> (Parts, Bytes) {
     let (parts, body) = response.into_parts();
     let kind = parts.headers.get(header::CONTENT_TYPE);
     if kind.is_some_and(|kind| kind == "text/event-stream") {

@@ -6,7 +6,7 @@ use std::io::{Seek as _, Write as _};
 use std::path::Path;
 
 use aegis_updates_host::binary::archive::extract::extract;
-use aegis_updates_host::binary::archive::{chosen, is_one};
+use aegis_updates_host::binary::archive::{is_archive, select_binary};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use zip::write::SimpleFileOptions;
@@ -29,7 +29,7 @@ fn archives() {
     }
     let tar = tar.into_inner().and_then(GzEncoder::finish);
     let mut plain = tar::Builder::new(Vec::new());
-    for (kind, name, leads) in [
+    for (kind, name, link_target) in [
         (tar::EntryType::Symlink, "a/up", ".."),
         (tar::EntryType::Regular, "a/up/file", ""),
         (tar::EntryType::Link, "a/same", "a/up/file"),
@@ -37,9 +37,9 @@ fn archives() {
         let mut header = tar::Header::new_gnu();
         header.set_entry_type(kind);
         header.set_size(0);
-        let packed = match leads {
+        let packed = match link_target {
             "" => plain.append_data(&mut header, name, &b""[..]),
-            leads => plain.append_link(&mut header, name, leads),
+            link_target => plain.append_link(&mut header, name, link_target),
         };
         packed.expect("packed");
     }
@@ -50,28 +50,28 @@ fn archives() {
             zip.finish().expect("a zip file").into_inner(),
             plain.into_inner().expect("a tarball"),
         ],
-        shape: None,
+        codec: None,
         inputs: 10_000,
-        judge: &|_, bytes| judge(bytes).expect("a temporary file"),
+        check: &|_, bytes| check_input(bytes).expect("a temporary file"),
     };
     target.run();
 }
 
-fn judge(bytes: &[u8]) -> std::io::Result<Result<Verdict, String>> {
+fn check_input(bytes: &[u8]) -> std::io::Result<Result<Verdict, String>> {
     let mut file: File = tempfile::tempfile()?;
     file.write_all(bytes)?;
     file.rewind()?;
-    let around = tempfile::tempdir()?;
-    let inside = around.path().join("inside");
+    let parent = tempfile::tempdir()?;
+    let inside = parent.path().join("inside");
     fs::create_dir(&inside)?;
     // Extraction may fail. Only where it writes matters.
     let _ = extract(&file, &inside);
-    if fs::read_dir(around.path())?.count() != 1 {
+    if fs::read_dir(parent.path())?.count() != 1 {
         return Ok(Err("extraction wrote outside its directory".to_owned()));
     }
-    Ok(Ok(match chosen(&file, Path::new("server")) {
+    Ok(Ok(match select_binary(&file, Path::new("server")) {
         Ok(_) => Verdict::Accepted,
-        Err(_) if is_one(&file) => Verdict::Refused,
-        Err(_) => Verdict::Unread,
+        Err(_) if is_archive(&file) => Verdict::Rejected,
+        Err(_) => Verdict::Undecodable,
     }))
 }

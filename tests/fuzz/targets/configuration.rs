@@ -9,7 +9,7 @@ use crate::runner::{Target, Verdict};
 
 /// Separates the file's text from the environment variables in an input. The variables follow as
 /// one `NAME=value` per line.
-const VARIABLES: char = '\u{1}';
+const VARIABLES_SEPARATOR: char = '\u{1}';
 
 #[test]
 fn configuration() {
@@ -22,7 +22,7 @@ fn configuration() {
     ];
     let mut seeds = vec![EXAMPLE.to_owned()];
     for set in &variables[..2] {
-        seeds.push(format!("{EXAMPLE}{VARIABLES}{set}"));
+        seeds.push(format!("{EXAMPLE}{VARIABLES_SEPARATOR}{set}"));
     }
     let valid = seeds.iter().map(|text| text.clone().into_bytes());
     let mut seeds: Vec<_> = valid.collect();
@@ -36,30 +36,30 @@ fn configuration() {
     let target = Target {
         name: "configuration",
         seeds,
-        shape: None,
+        codec: None,
         inputs: 6_000,
-        judge: &|_, bytes| judge(bytes),
+        check: &|_, bytes| check_input(bytes),
     };
     target.run();
     for set in &variables[2..] {
-        let _ = judge(format!("{EXAMPLE}{VARIABLES}{set}").as_bytes());
+        let _ = check_input(format!("{EXAMPLE}{VARIABLES_SEPARATOR}{set}").as_bytes());
     }
 }
 
-fn judge(bytes: &[u8]) -> Result<Verdict, String> {
+fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
     let text = String::from_utf8_lossy(bytes);
-    let (text, variables) = text.split_once(VARIABLES).unwrap_or((&text, ""));
+    let (text, variables) = text.split_once(VARIABLES_SEPARATOR).unwrap_or((&text, ""));
     let variables = variables.lines().filter_map(|line| {
         let (name, value) = line.split_once('=')?;
         Some((name.to_owned(), value.to_owned()))
     });
     let Ok(config) = parse(text, "fuzz", variables) else {
-        return Ok(Verdict::Unread);
+        return Ok(Verdict::Undecodable);
     };
     let refused = !check(&config).is_empty();
     let written = toml::to_string(&config).map_err(|error| error.to_string())?;
     match parse(&written, "again", std::iter::empty()) {
-        Ok(again) if again == config && refused => Ok(Verdict::Refused),
+        Ok(again) if again == config && refused => Ok(Verdict::Rejected),
         Ok(again) if again == config => Ok(Verdict::Accepted),
         other => Err(format!("{config:?} was parsed again as {other:?}")),
     }

@@ -6,7 +6,7 @@ use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::state_machine::apply::apply;
 use aegis_updates_core::state_machine::check::check;
 use aegis_updates_core::state_machine::commands::{
-    Command, ExecutePlan, LoseQuorum, OpenTerm, RollBackPlan, Tick,
+    Command, ExecutePlan, OpenTerm, RecordQuorumLoss, RollBackPlan, Tick,
 };
 use aegis_updates_core::state_machine::image;
 use aegis_updates_core::state_machine::refusal::Refusal;
@@ -15,61 +15,62 @@ use aegis_updates_core::state_machine::submission::{Position, Submission};
 use aegis_updates_server::control::machine::{decode_submission, encode_submission};
 use serde_json::Value;
 
-use crate::corpus::{Moment, moments};
-use crate::runner::{Shape, Target, Verdict};
+use crate::corpus::{EntrySample, entry_samples};
+use crate::runner::{JsonCodec, Target, Verdict};
 
 /// A gap between entries that is too short to count as a quorum loss. A command that is rejected
 /// after such a gap must change nothing.
-const SHORT_MS: u64 = 1_000;
+const SHORT_GAP_MS: u64 = 1_000;
 
 #[test]
 fn entries() {
-    let moments = moments();
-    let seed = |moment: &Moment| encode_submission(&moment.submission).expect("it is encoded");
+    let samples = entry_samples();
+    let seed = |sample: &EntrySample| encode_submission(&sample.submission).expect("it is encoded");
     let target = Target {
         name: "entries",
-        seeds: moments.iter().map(seed).collect(),
-        shape: Some(Shape {
+        seeds: samples.iter().map(seed).collect(),
+        codec: Some(JsonCodec {
             read: &|bytes| serde_json::to_value(decode_submission(bytes).ok()?).ok(),
             write: &|value: Value| encode_submission(&serde_json::from_value(value).ok()?).ok(),
         }),
         inputs: 10_000,
-        judge: &|base, bytes| judge(&moments[base], bytes),
+        check: &|base, bytes| check_input(&samples[base], bytes),
     };
     target.run();
 }
 
-fn judge(moment: &Moment, bytes: &[u8]) -> Result<Verdict, String> {
+fn check_input(sample: &EntrySample, bytes: &[u8]) -> Result<Verdict, String> {
     let Ok(submission) = decode_submission(bytes) else {
-        return Ok(Verdict::Unread);
+        return Ok(Verdict::Undecodable);
     };
     let again = encode_submission(&submission).map_err(|error| error.to_string())?;
     if decode_submission(&again).as_ref() != Ok(&submission) {
         return Err("the entry changed in a round trip".to_owned());
     }
-    let mut state = moment.state.clone();
-    let outcome = apply(&mut state, moment.position, &submission);
-    same_again(&outcome.result)?;
+    let mut state = sample.state.clone();
+    let outcome = apply(&mut state, sample.position, &submission);
+    check_result_round_trip(&outcome.result)?;
     let violations = check(&state);
     if !violations.is_empty() {
         return Err(format!("{violations:?} after {submission:?}"));
     }
-    image::changed(&mut state)?;
-    restored(&state)?;
+    image::take_changed_rows(&mut state)?;
+    check_restore(&state)?;
     let Err(refusal) = outcome.result else {
-        return aftermath(state, moment).map(|()| Verdict::Accepted);
+        return check_later_commands(state, sample).map(|()| Verdict::Accepted);
     };
-    let silent = submission.elapsed_ms <= SHORT_MS && !matches!(refusal, Refusal::Internal { .. });
-    if silent && effects(&state)? != effects(&moment.state)? {
+    let must_not_change =
+        submission.elapsed_ms <= SHORT_GAP_MS && !matches!(refusal, Refusal::Internal { .. });
+    if must_not_change && effects(&state)? != effects(&sample.state)? {
         return Err(format!("{refusal:?} changed something: {submission:?}"));
     }
-    Ok(Verdict::Refused)
+    Ok(Verdict::Rejected)
 }
 
 /// Applies a series of ordinary commands to the state that the fuzzed entry produced. This finds
 /// accepted values that only cause a failure later.
-fn aftermath(mut state: State, moment: &Moment) -> Result<(), String> {
-    let own = &moment.submission;
+fn check_later_commands(mut state: State, sample: &EntrySample) -> Result<(), String> {
+    let own = &sample.submission;
     let plan = state.plans.keys().next_back().copied().unwrap_or(PlanId(1));
     let lost = state.nodes.keys().cloned().collect();
     let revision = None;
@@ -81,7 +82,7 @@ fn aftermath(mut state: State, moment: &Moment) -> Result<(), String> {
             basis: None,
         }),
         Command::Tick(Tick { previous_ms: 1 }),
-        Command::LoseQuorum(LoseQuorum { plan, lost }),
+        Command::RecordQuorumLoss(RecordQuorumLoss { plan, lost }),
         Command::Tick(Tick { previous_ms: 1 }),
         Command::RollBackPlan(RollBackPlan {
             plan,
@@ -94,8 +95,8 @@ fn aftermath(mut state: State, moment: &Moment) -> Result<(), String> {
     ];
     for (later, command) in commands.into_iter().enumerate() {
         let position = Position {
-            index: moment.position.index.saturating_add(later as u64 + 1),
-            ..moment.position
+            index: sample.position.index.saturating_add(later as u64 + 1),
+            ..sample.position
         };
         let submission = Submission {
             elapsed_ms: 1_000,
@@ -123,7 +124,7 @@ fn effects(state: &State) -> Result<impl PartialEq, String> {
     image::digest_of_effects(&state)
 }
 
-fn same_again(result: &Result<Reply, Refusal>) -> Result<(), String> {
+fn check_result_round_trip(result: &Result<Reply, Refusal>) -> Result<(), String> {
     let bytes = rmp_serde::to_vec_named(result).map_err(|error| error.to_string())?;
     match rmp_serde::from_slice::<Result<Reply, Refusal>>(&bytes) {
         Ok(read) if read == *result => Ok(()),
@@ -132,8 +133,8 @@ fn same_again(result: &Result<Reply, Refusal>) -> Result<(), String> {
 }
 
 /// Checks that the state is unchanged after it is encoded as rows and restored.
-fn restored(state: &State) -> Result<(), String> {
-    let read = image::restore(image::all(state)?.into_iter())?;
+fn check_restore(state: &State) -> Result<(), String> {
+    let read = image::restore(image::all_rows(state)?.into_iter())?;
     if image::digest(&read)? == image::digest(state)? {
         Ok(())
     } else {

@@ -7,7 +7,7 @@ use aegis_updates_core::state_machine::image;
 use aegis_updates_raft::application::Column;
 use aegis_updates_raft::store::image_rows;
 
-use crate::corpus::moments;
+use crate::corpus::entry_samples;
 use crate::runner::{Target, Verdict};
 
 #[test]
@@ -17,8 +17,8 @@ fn images() {
     let dir = dir.expect("a directory");
     let path = dir.path().join("fuzzed.image");
     let mut seeds = Vec::new();
-    for moment in moments().iter().step_by(97) {
-        let rows = image::all(&moment.state).expect("it is encoded");
+    for moment in entry_samples().iter().step_by(97) {
+        let rows = image::all_rows(&moment.state).expect("it is encoded");
         let row = |(key, value)| (Column::Application, key, value);
         let mut rows: Vec<_> = rows.into_iter().map(row).collect();
         rows.push((Column::Journal, vec![0; 12], b"{}".to_vec()));
@@ -28,18 +28,18 @@ fn images() {
     let target = Target {
         name: "images",
         seeds,
-        shape: None,
+        codec: None,
         inputs: 3_000,
-        judge: &|_, bytes| judge(&path, bytes),
+        check: &|_, bytes| check_input(&path, bytes),
     };
     target.run();
 }
 
-fn judge(path: &Path, bytes: &[u8]) -> Result<Verdict, String> {
+fn check_input(path: &Path, bytes: &[u8]) -> Result<Verdict, String> {
     std::fs::write(path, bytes).map_err(|error| error.to_string())?;
     let rows = image_rows::read(path).map_err(|error| error.to_string())?;
     let Some(rows) = rows else {
-        return Ok(Verdict::Unread);
+        return Ok(Verdict::Undecodable);
     };
     image_rows::write(path, &rows).map_err(|error| error.to_string())?;
     let again = image_rows::read(path).map_err(|error| error.to_string())?;
@@ -50,6 +50,6 @@ fn judge(path: &Path, bytes: &[u8]) -> Result<Verdict, String> {
         |(column, key, value)| (column == Column::Application).then_some((key, value));
     match image::restore(rows.into_iter().filter_map(application)) {
         Ok(state) => image::digest(&state).map(|_| Verdict::Accepted),
-        Err(_) => Ok(Verdict::Refused),
+        Err(_) => Ok(Verdict::Rejected),
     }
 }

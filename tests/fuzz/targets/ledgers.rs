@@ -4,10 +4,12 @@
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::Generation;
 use aegis_updates_core::fleet::observation::Database;
-use aegis_updates_core::host_machine::{Applied, HealthProbe, Host, Input, Ledger, Now, advance};
+use aegis_updates_core::host_machine::{
+    AppliedState, HealthProbe, Host, Input, Ledger, Now, advance,
+};
 
 use crate::corpus::ledgers;
-use crate::runner::{Shape, Target, Verdict};
+use crate::runner::{JsonCodec, Target, Verdict};
 
 #[test]
 fn ledgers_of_hosts() {
@@ -16,33 +18,33 @@ fn ledgers_of_hosts() {
     let target = Target {
         name: "ledgers",
         seeds: ledgers.iter().map(seed).collect(),
-        shape: Some(Shape {
+        codec: Some(JsonCodec {
             read: &|bytes| serde_json::from_slice(bytes).ok(),
             write: &|value| serde_json::to_vec(&value).ok(),
         }),
         inputs: 6_000,
-        judge: &|_, bytes| judge(bytes),
+        check: &|_, bytes| check_input(bytes),
     };
     target.run();
 }
 
-fn judge(bytes: &[u8]) -> Result<Verdict, String> {
+fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
     let Ok(ledger) = serde_json::from_slice::<Ledger>(bytes) else {
-        return Ok(Verdict::Unread);
+        return Ok(Verdict::Undecodable);
     };
     let again = serde_json::to_vec(&ledger).map_err(|error| error.to_string())?;
     match serde_json::from_slice::<Ledger>(&again) {
         Ok(read) if read == ledger => {}
         other => return Err(format!("{ledger:?} was decoded as {other:?}")),
     }
-    let _ = ledger.startable();
-    live(ledger);
+    let _ = ledger.startable_binaries();
+    run_host(ledger);
     Ok(Verdict::Accepted)
 }
 
 /// Starts a host's state machine from the ledger and feeds it typical inputs. Covers both the boot
 /// that wrote the ledger and a later boot, at several uptimes.
-fn live(ledger: Ledger) {
+fn run_host(ledger: Ledger) {
     let other = Digest::of(b"another boot");
     for boot in [ledger.boot.unwrap_or(other), other] {
         for ms in [0, 60_000, 1 << 40] {
@@ -51,7 +53,7 @@ fn live(ledger: Ledger) {
             advance(&mut host, Input::Restarted, now);
             for input in inputs(&ledger, ms) {
                 advance(&mut host, input, now);
-                let _ = (host.due_ms(ms), host.probe_pace());
+                let _ = (host.next_wakeup_ms(ms), host.probe_timing());
                 let later = Now {
                     boot,
                     ms: ms + 900_000,
@@ -63,7 +65,7 @@ fn live(ledger: Ledger) {
 }
 
 fn inputs(ledger: &Ledger, ms: u64) -> Vec<Input> {
-    let look = |healthy| HealthProbe {
+    let probe = |healthy| HealthProbe {
         at_ms: ms,
         database: Database {
             digest: ledger.known.digest,
@@ -72,14 +74,14 @@ fn inputs(ledger: &Ledger, ms: u64) -> Vec<Input> {
             healthy,
             drained: ledger.drained,
         },
-        answers: healthy,
-        unseen: None,
+        reports_healthy: healthy,
+        process_error: None,
         process: ledger.known.process,
         detail: None,
         serves_alone: healthy,
         managed: Default::default(),
     };
-    let applied = |generation| Applied {
+    let applied = |generation| AppliedState {
         generation,
         intent: ledger.work.as_ref().map(|work| work.intent.clone()),
         live: true,
@@ -93,10 +95,10 @@ fn inputs(ledger: &Ledger, ms: u64) -> Vec<Input> {
     };
     vec![
         Input::Contact { at_ms: ms },
-        Input::HealthProbe(look(true)),
-        Input::Applied(applied(ledger.newest)),
-        Input::HealthProbe(look(false)),
-        Input::Applied(applied(Generation::default())),
-        Input::HealthProbe(look(true)),
+        Input::HealthProbe(probe(true)),
+        Input::AppliedState(applied(ledger.newest)),
+        Input::HealthProbe(probe(false)),
+        Input::AppliedState(applied(Generation::default())),
+        Input::HealthProbe(probe(true)),
     ]
 }

@@ -13,7 +13,7 @@ use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 
-use crate::runner::{Shape, Target, Verdict};
+use crate::runner::{JsonCodec, Target, Verdict};
 
 #[tokio::test]
 async fn manifests() {
@@ -38,34 +38,34 @@ async fn manifests() {
     let target = Target {
         name: "manifests",
         seeds: vec![manifest.to_string().into_bytes()],
-        shape: Some(Shape {
+        codec: Some(JsonCodec {
             read: &|bytes| serde_json::from_slice(bytes).ok(),
             write: &|value| serde_json::to_vec(&value).ok(),
         }),
         inputs: 10_000,
-        judge: &|_, bytes| judge(bytes, &builders),
+        check: &|_, bytes| check_input(bytes, &builders),
     };
     target.run();
 }
 
-fn judge(bytes: &[u8], builders: &Builders) -> Result<Verdict, String> {
+fn check_input(bytes: &[u8], builders: &Builders) -> Result<Verdict, String> {
     let read = serde_json::from_slice::<Value>(bytes).ok();
     let Some(manifest) = read.and_then(|value| Manifest::read(value).ok()) else {
-        return Ok(Verdict::Unread);
+        return Ok(Verdict::Undecodable);
     };
     let again = serde_json::to_value(&manifest).map_err(|error| error.to_string())?;
     if Manifest::read(again).as_ref() != Ok(&manifest) {
         return Err(format!("{manifest:?} changed in a round trip"));
     }
     let certificates = &manifest.certificates;
-    if builders.judge(certificates, &Digest::of(b"other")).is_ok() {
+    if builders.verify(certificates, &Digest::of(b"other")).is_ok() {
         return Err("the certificates are accepted for an unsigned binary".to_owned());
     }
-    if enclave::judge(&builders.keys, certificates, &Digest::of(b"other")).is_ok() {
+    if enclave::verify(&builders.keys, certificates, &Digest::of(b"other")).is_ok() {
         return Err("the attestation is accepted for an unattested binary".to_owned());
     }
-    match builders.judge(certificates, &Digest::of(b"built")) {
+    match builders.verify(certificates, &Digest::of(b"built")) {
         Ok(_) => Ok(Verdict::Accepted),
-        Err(_) => Ok(Verdict::Refused),
+        Err(_) => Ok(Verdict::Rejected),
     }
 }

@@ -9,30 +9,31 @@ use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, JoinClu
 use aegis_updates_raft::network::bodies;
 use aegis_updates_server::control::machine::encode_submission;
 use aegis_updates_server::control::peers::wire::{
-    CertifyAsk, ExplainAnswer, HostCheckRequest, HostsAnswer, JoinAnswer, JoinAsk, PermitAnswer,
-    PermitRequest, PreviewAnswer, PreviewAsk, ReplaceAsk, SampleAnswer, SampleAsk, SteerAnswer,
-    SteerAsk, SubmitAnswer, SubmitAsk, decode, encode,
+    CertifyRequest, ExplainResponse, HostCheckRequest, HostsResponse, JoinRequest, JoinResponse,
+    MembershipRequest, MembershipResponse, PermitRequest, PermitResponse, PreviewRequest,
+    PreviewResponse, RotateCaRequest, SampleRequest, SampleResponse, SubmitRequest, SubmitResponse,
+    decode, encode,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::corpus::moments;
+use crate::corpus::entry_samples;
 use crate::runner::{Target, Verdict};
 
 /// Decodes a body as one message type and encodes it again.
-type Again = fn(&[u8]) -> Result<Vec<u8>, String>;
+type RoundTripFn = fn(&[u8]) -> Result<Vec<u8>, String>;
 
 #[test]
 fn raft_bodies() {
-    let payloads: Vec<_> = moments()
+    let payloads: Vec<_> = entry_samples()
         .iter()
         .step_by(29)
         .map(|moment| encode_submission(&moment.submission).expect("it is encoded"))
         .collect();
     let samples = bodies::samples(&payloads).expect("they are encoded");
     let read = |kind: usize, body: &[u8]| {
-        let again = bodies::BODIES[kind % bodies::BODIES.len()];
-        again(body).map_err(|error| error.to_string())
+        let round_trip = bodies::ROUND_TRIPS[kind % bodies::ROUND_TRIPS.len()];
+        round_trip(body).map_err(|error| error.to_string())
     };
     let target = Target {
         name: "raft_bodies",
@@ -40,41 +41,41 @@ fn raft_bodies() {
             .into_iter()
             .map(|(kind, body)| tagged(kind, body))
             .collect(),
-        shape: None,
+        codec: None,
         inputs: 40_000,
-        judge: &|_, bytes| judge(bytes, &read),
+        check: &|_, bytes| check_input(bytes, &read),
     };
     target.run();
 }
 
 #[test]
 fn peer_bodies() {
-    let kinds: [Again; 17] = [
-        again::<SubmitAsk>,
-        again::<SubmitAnswer>,
-        again::<PermitRequest>,
-        again::<PermitAnswer>,
-        again::<SampleAsk>,
-        again::<SampleAnswer>,
-        again::<ExplainAnswer>,
-        again::<HostsAnswer>,
-        again::<PreviewAsk>,
-        again::<PreviewAnswer>,
-        again::<HostCheckRequest>,
-        again::<SteerAsk>,
-        again::<SteerAnswer>,
-        again::<JoinAsk>,
-        again::<JoinAnswer>,
-        again::<CertifyAsk>,
-        again::<ReplaceAsk>,
+    let kinds: [RoundTripFn; 17] = [
+        round_trip::<SubmitRequest>,
+        round_trip::<SubmitResponse>,
+        round_trip::<PermitRequest>,
+        round_trip::<PermitResponse>,
+        round_trip::<SampleRequest>,
+        round_trip::<SampleResponse>,
+        round_trip::<ExplainResponse>,
+        round_trip::<HostsResponse>,
+        round_trip::<PreviewRequest>,
+        round_trip::<PreviewResponse>,
+        round_trip::<HostCheckRequest>,
+        round_trip::<MembershipRequest>,
+        round_trip::<MembershipResponse>,
+        round_trip::<JoinRequest>,
+        round_trip::<JoinResponse>,
+        round_trip::<CertifyRequest>,
+        round_trip::<RotateCaRequest>,
     ];
     let read = |kind: usize, body: &[u8]| kinds[kind % kinds.len()](body);
     let target = Target {
         name: "peer_bodies",
         seeds: samples(),
-        shape: None,
+        codec: None,
         inputs: 40_000,
-        judge: &|_, bytes| judge(bytes, &read),
+        check: &|_, bytes| check_input(bytes, &read),
     };
     target.run();
 }
@@ -89,33 +90,33 @@ fn tagged(kind: u8, body: Vec<u8>) -> Vec<u8> {
 /// Decodes a body as the message type with this index, and encodes it again.
 type Read<'a> = dyn Fn(usize, &[u8]) -> Result<Vec<u8>, String> + 'a;
 
-fn judge(bytes: &[u8], read: &Read) -> Result<Verdict, String> {
+fn check_input(bytes: &[u8], read: &Read) -> Result<Verdict, String> {
     let Some((kind, body)) = bytes.split_first() else {
-        return Ok(Verdict::Unread);
+        return Ok(Verdict::Undecodable);
     };
     let kind = usize::from(*kind);
     let Ok(written) = read(kind, body) else {
-        return Ok(Verdict::Unread);
+        return Ok(Verdict::Undecodable);
     };
     match read(kind, &written) {
-        Ok(again) if again == written => Ok(Verdict::Accepted),
+        Ok(round_trip) if round_trip == written => Ok(Verdict::Accepted),
         other => Err(format!(
             "encoded as {written:?}, but as {other:?} after a round trip"
         )),
     }
 }
 
-fn again<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<Vec<u8>, String> {
+fn round_trip<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<Vec<u8>, String> {
     encode(&decode::<T>(body)?)
 }
 
 fn samples() -> Vec<Vec<u8>> {
     let mut samples = Vec::new();
-    for moment in moments().into_iter().step_by(5) {
+    for moment in entry_samples().into_iter().step_by(5) {
         let submission = moment.submission;
         match &submission.command {
             Command::CreatePlan(spec) => {
-                samples.push(tagged(8, bytes(&PreviewAsk { spec: spec.clone() })))
+                samples.push(tagged(8, bytes(&PreviewRequest { spec: spec.clone() })))
             }
             Command::AcceptPermit(AcceptPermit { node, permit }) => {
                 let (node, permit) = (node.clone(), permit.clone());
@@ -123,7 +124,7 @@ fn samples() -> Vec<Vec<u8>> {
             }
             _ => {}
         }
-        let ask = SubmitAsk {
+        let request = SubmitRequest {
             actor: Principal::Token {
                 id: "admin-1".to_owned(),
                 role: Role::Admin,
@@ -133,7 +134,7 @@ fn samples() -> Vec<Vec<u8>> {
             command: submission.command,
             within_ms: 2_000,
         };
-        samples.push(tagged(0, bytes(&ask)));
+        samples.push(tagged(0, bytes(&request)));
     }
     let sample = Sample {
         healthy: true,
@@ -150,7 +151,7 @@ fn samples() -> Vec<Vec<u8>> {
     let node = "node-1".parse().expect("a name");
     samples.push(tagged(
         4,
-        bytes(&SampleAsk {
+        bytes(&SampleRequest {
             node,
             sample,
             supports: Some(Supported::OURS),
@@ -159,11 +160,11 @@ fn samples() -> Vec<Vec<u8>> {
             applied: None,
         }),
     ));
-    samples.extend([tagged(13, joining()), tagged(15, certifying())]);
+    samples.extend([tagged(13, join_request()), tagged(15, certify_request())]);
     samples
 }
 
-fn joining() -> Vec<u8> {
+fn join_request() -> Vec<u8> {
     let joiner = JoinCluster {
         token: Digest::of(b"token"),
         nonce: Digest::of(b"nonce"),
@@ -176,7 +177,7 @@ fn joining() -> Vec<u8> {
         watched: false,
     };
     let csr_pem = "-----BEGIN CERTIFICATE REQUEST-----".to_owned();
-    bytes(&JoinAsk {
+    bytes(&JoinRequest {
         owned_by: None,
         joiner,
         csr_pem,
@@ -184,8 +185,8 @@ fn joining() -> Vec<u8> {
     })
 }
 
-fn certifying() -> Vec<u8> {
-    bytes(&CertifyAsk {
+fn certify_request() -> Vec<u8> {
+    bytes(&CertifyRequest {
         authority: Digest::of(b"new"),
         csr_pem: "-----BEGIN CERTIFICATE REQUEST-----".to_owned(),
     })

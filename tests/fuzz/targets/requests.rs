@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use aegis_updates_api::PREFIX;
 use aegis_updates_core::access::principal::Role;
-use aegis_updates_server::http::api::Api;
+use aegis_updates_server::http::api::ApiState;
 use aegis_updates_server::http::middleware::limiter::Limiter;
 use aegis_updates_server::http::router::{ROUTES, router};
-use aegis_updates_testbed::in_process::memory::{Core, secret_of};
+use aegis_updates_testbed::in_process::memory::{InMemoryService, secret_of};
 use axum::body::Body;
 use axum::http::{Request, Response, header};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
-use crate::runner::{Shape, Target, Verdict};
+use crate::runner::{JsonCodec, Target, Verdict};
 
 /// Each input is a JSON array: the route's index, the value for its path parameters, the query, the
 /// headers and the body.
@@ -27,12 +27,12 @@ fn requests() {
             .iter()
             .map(|seed| seed.to_string().into_bytes())
             .collect(),
-        shape: Some(Shape {
+        codec: Some(JsonCodec {
             read: &|bytes| serde_json::from_slice(bytes).ok(),
             write: &|value| serde_json::to_vec(&value).ok(),
         }),
         inputs: 4_000,
-        judge: &|_, bytes| judge(bytes),
+        check: &|_, bytes| check_input(bytes),
     };
     target.run();
 }
@@ -72,35 +72,35 @@ fn seeds() -> Vec<Value> {
             _ => "",
         };
         // Use the name of an existing plan, node and token as the path parameter.
-        for named in ["p-1", "node-1", "viewer-1"] {
+        for parameter in ["p-1", "node-1", "viewer-1"] {
             let headers =
                 json!({ "x-reason": "why", "idempotency-key": "k-1", "if-match": "\"1\"" });
-            seeds.push(json!([number, named, query, headers, body]));
+            seeds.push(json!([number, parameter, query, headers, body]));
         }
     }
     seeds
 }
 
-fn judge(bytes: &[u8]) -> Result<Verdict, String> {
-    let Some(request) = read(bytes) else {
-        return Ok(Verdict::Unread);
+fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
+    let Some(request) = parse_request(bytes) else {
+        return Ok(Verdict::Undecodable);
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
     runtime
         .map_err(|error| error.to_string())?
-        .block_on(ask(request))
+        .block_on(check_request(request))
 }
 
-fn read(bytes: &[u8]) -> Option<Request<Body>> {
+fn parse_request(bytes: &[u8]) -> Option<Request<Body>> {
     let parts: (usize, String, String, Value, Value) = serde_json::from_slice(bytes).ok()?;
-    let (number, named, query, headers, body) = parts;
+    let (number, parameter, query, headers, body) = parts;
     let route = &ROUTES[number % ROUTES.len()];
     let path = ["{id}", "{node}", "{token}"]
         .iter()
         .fold(route.path.to_owned(), |path, part| {
-            path.replace(part, &named)
+            path.replace(part, &parameter)
         });
     let mut request = Request::builder()
         .method(route.method.clone())
@@ -120,10 +120,10 @@ fn read(bytes: &[u8]) -> Option<Request<Body>> {
     request.body(body).ok()
 }
 
-async fn ask(request: Request<Body>) -> Result<Verdict, String> {
-    let core = Core::formed();
-    let api = Api::with_limiter(core.clone(), Limiter::new(1_000_000, 1_000_000));
-    create(&api).await;
+async fn check_request(request: Request<Body>) -> Result<Verdict, String> {
+    let core = InMemoryService::formed();
+    let api = ApiState::with_limiter(core.clone(), Limiter::new(1_000_000, 1_000_000));
+    create_plan(&api).await;
     let before = core.journal_length();
     let shown = format!("{request:?}");
     let response = send(&api, request).await?;
@@ -149,20 +149,20 @@ async fn ask(request: Request<Body>) -> Result<Verdict, String> {
             Err(format!("{status} {body} to {shown}"))
         };
     }
-    let told = ["error", "code", "remedy"]
+    let has_error_fields = ["error", "code", "remedy"]
         .iter()
         .all(|field| body[field].is_string());
-    if body["success"] != json!(false) || !told || !body["details"].is_object() {
+    if body["success"] != json!(false) || !has_error_fields || !body["details"].is_object() {
         return Err(format!("{status} {body} to {shown}"));
     }
     if core.journal_length() == before {
-        Ok(Verdict::Refused)
+        Ok(Verdict::Rejected)
     } else {
         Err(format!("{status} {body} wrote to the journal: {shown}"))
     }
 }
 
-async fn send(api: &Arc<Api>, request: Request<Body>) -> Result<Response<Body>, String> {
+async fn send(api: &Arc<ApiState>, request: Request<Body>) -> Result<Response<Body>, String> {
     match router(api).oneshot(request).await {
         Ok(response) => Ok(response),
         Err(never) => match never {},
@@ -170,7 +170,7 @@ async fn send(api: &Arc<Api>, request: Request<Body>) -> Result<Response<Body>, 
 }
 
 /// Creates the plan `p-1`, which the requests refer to.
-async fn create(api: &Arc<Api>) {
+async fn create_plan(api: &Arc<ApiState>) {
     let body = json!({
         "version": "1.1.0",
         "binary_url": "https://ok.example/aegis-1.1.0",

@@ -4,54 +4,54 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_core::state_machine::check::check;
-use aegis_updates_core::state_machine::image::{all, restore};
+use aegis_updates_core::state_machine::image::{all_rows, restore};
 use aegis_updates_core::state_machine::table::Stored as Row;
 
-use crate::corpus::moments;
+use crate::corpus::entry_samples;
 use crate::runner::{Target, Verdict};
 
 #[test]
 fn rows() {
     let mut seeds = BTreeSet::new();
-    for moment in moments().iter().step_by(7) {
-        let rows = all(&moment.state).expect("it is encoded");
-        seeds.extend(rows.iter().map(joined));
+    for moment in entry_samples().iter().step_by(7) {
+        let rows = all_rows(&moment.state).expect("it is encoded");
+        seeds.extend(rows.iter().map(join_row));
     }
     let target = Target {
         name: "rows",
         seeds: seeds.into_iter().collect(),
-        shape: None,
+        codec: None,
         inputs: 40_000,
-        judge: &|_, bytes| judge(bytes),
+        check: &|_, bytes| check_input(bytes),
     };
     target.run();
 }
 
 /// Encodes a row as an input: the key's length in two bytes, the key, and the value.
-fn joined((key, value): &Row) -> Vec<u8> {
+fn join_row((key, value): &Row) -> Vec<u8> {
     let mut bytes = (key.len() as u16).to_be_bytes().to_vec();
     bytes.extend_from_slice(key);
     bytes.extend_from_slice(value);
     bytes
 }
 
-fn split(bytes: &[u8]) -> Option<Row> {
+fn split_row(bytes: &[u8]) -> Option<Row> {
     let (length, rest) = bytes.split_first_chunk::<2>()?;
     let (key, value) = rest.split_at_checked(usize::from(u16::from_be_bytes(*length)))?;
     Some((key.to_vec(), value.to_vec()))
 }
 
-fn judge(bytes: &[u8]) -> Result<Verdict, String> {
-    let Some(row) = split(bytes) else {
-        return Ok(Verdict::Unread);
+fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
+    let Some(row) = split_row(bytes) else {
+        return Ok(Verdict::Undecodable);
     };
     let key = row.0.clone();
     let Ok(state) = restore(std::iter::once(row)) else {
-        return Ok(Verdict::Unread);
+        return Ok(Verdict::Undecodable);
     };
     // The consistency checks may report violations for a nonsensical state, but must not panic.
     let _ = check(&state);
-    let written = all(&state)?;
+    let written = all_rows(&state)?;
     if !written.iter().any(|(written, _)| *written == key) {
         let keys: Vec<_> = written
             .iter()
@@ -60,7 +60,7 @@ fn judge(bytes: &[u8]) -> Result<Verdict, String> {
         return Err(format!("the row was written back under {keys:?}"));
     }
     let again = restore(written.iter().cloned())?;
-    if all(&again)? == written {
+    if all_rows(&again)? == written {
         Ok(Verdict::Accepted)
     } else {
         Err("the rows changed in a second round trip".to_owned())

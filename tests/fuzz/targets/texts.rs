@@ -32,14 +32,14 @@ fn texts() {
     let target = Target {
         name: "texts",
         seeds: texts.map(|text| text.as_bytes().to_vec()).to_vec(),
-        shape: None,
+        codec: None,
         inputs: 30_000,
-        judge: &|_, bytes| judge(bytes),
+        check: &|_, bytes| check_input(bytes),
     };
     target.run();
 }
 
-fn judge(bytes: &[u8]) -> Result<Verdict, String> {
+fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
     let text = String::from_utf8_lossy(bytes);
     let ticket = JoinTicket::from_str(&text).ok();
     if let Some(ticket) = &ticket
@@ -49,24 +49,24 @@ fn judge(bytes: &[u8]) -> Result<Verdict, String> {
     }
     let origins = Origins::parse(&[text.to_string()]).is_ok();
     let read = [
-        same::<NodeName>(&text)?,
-        same::<PlanId>(&text)?,
-        same::<Digest>(&text)?,
-        same::<Millis>(&text)?,
-        same::<Role>(&text)?,
+        parse_round_trip::<NodeName>(&text)?,
+        parse_round_trip::<PlanId>(&text)?,
+        parse_round_trip::<Digest>(&text)?,
+        parse_round_trip::<Millis>(&text)?,
+        parse_round_trip::<Role>(&text)?,
         ticket.is_some(),
         origins,
     ];
     if read.contains(&true) {
         Ok(Verdict::Accepted)
     } else {
-        Ok(Verdict::Unread)
+        Ok(Verdict::Undecodable)
     }
 }
 
 /// Returns whether `text` parses as a `T`. Fails if the value's `Display` output does not parse to
 /// the same value.
-fn same<T: FromStr + Display + PartialEq + Debug>(text: &str) -> Result<bool, String> {
+fn parse_round_trip<T: FromStr + Display + PartialEq + Debug>(text: &str) -> Result<bool, String> {
     let Ok(value) = text.parse::<T>() else {
         return Ok(false);
     };

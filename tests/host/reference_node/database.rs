@@ -6,22 +6,22 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use aegis_updates_testbed::support::http;
-use aegis_updates_testbed::support::node::{PATIENCE, Place};
+use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
 use aegis_updates_testbed::support::release::{Recipe, Release, digest_of, reference_node};
 use aegis_updates_testbed::support::wait::wait_until;
 use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
 
-fn sound(root: &TempDir) -> Release {
-    Recipe::sound("1.0.0").mint(&root.path().join("sound"))
+fn good_release(root: &TempDir) -> Release {
+    Recipe::healthy("1.0.0").build(&root.path().join("sound"))
 }
 
 #[tokio::test]
-async fn acknowledged_writes_survive_a_kill_and_a_clean_stop() {
+async fn writes_survive_kill_and_clean_stop() {
     let root = TempDir::new().unwrap();
-    let release = sound(&root);
-    let place = Place::new(root.path(), "n1");
+    let release = good_release(&root);
+    let place = NodeSetup::new(root.path(), "n1");
 
     let node = place.start_healthy(&release.path).await;
     for number in 0..50 {
@@ -52,10 +52,10 @@ async fn acknowledged_writes_survive_a_kill_and_a_clean_stop() {
 }
 
 #[tokio::test]
-async fn a_deleted_key_stays_deleted_and_lists_are_by_prefix() {
+async fn delete_persists_and_list_filters_by_prefix() {
     let root = TempDir::new().unwrap();
-    let release = sound(&root);
-    let place = Place::new(root.path(), "n1");
+    let release = good_release(&root);
+    let place = NodeSetup::new(root.path(), "n1");
     let node = place.start_healthy(&release.path).await;
     for key in ["a-1", "a-2", "b-1"] {
         assert!(place.put(key, "x").await);
@@ -83,10 +83,10 @@ async fn a_deleted_key_stays_deleted_and_lists_are_by_prefix() {
 }
 
 #[tokio::test]
-async fn a_torn_tail_is_cut_off_and_damage_in_the_middle_is_refused() {
+async fn torn_tail_is_truncated_and_corruption_is_rejected() {
     let root = TempDir::new().unwrap();
-    let release = sound(&root);
-    let place = Place::new(root.path(), "n1");
+    let release = good_release(&root);
+    let place = NodeSetup::new(root.path(), "n1");
     let data = place.data_dir.join("data.log");
 
     let node = place.start_healthy(&release.path).await;
@@ -121,7 +121,7 @@ async fn a_torn_tail_is_cut_off_and_damage_in_the_middle_is_refused() {
     damaged[middle] ^= 1;
     fs::write(&data, &damaged).unwrap();
     let mut node = place.start(&release.path);
-    assert_eq!(node.exit(PATIENCE).await, Some(Ok(1)));
+    assert_eq!(node.exit(NODE_TIMEOUT).await, Some(Ok(1)));
     assert!(
         place.log_text().contains("is damaged and others follow it"),
         "{}",
@@ -130,14 +130,14 @@ async fn a_torn_tail_is_cut_off_and_damage_in_the_middle_is_refused() {
 }
 
 #[tokio::test]
-async fn a_release_is_its_trailer_and_a_probe_runs_it() {
+async fn trailer_determines_release_digest_and_version() {
     let root = TempDir::new().unwrap();
-    let one = Recipe::sound("1.1.0").mint(&root.path().join("one"));
+    let one = Recipe::healthy("1.1.0").build(&root.path().join("one"));
     let other = Recipe {
         salt: "other",
-        ..Recipe::sound("1.1.0")
+        ..Recipe::healthy("1.1.0")
     }
-    .mint(&root.path().join("other"));
+    .build(&root.path().join("other"));
     assert_ne!(one.sha256, other.sha256, "a salt makes another release");
     assert_ne!(one.sha256, digest_of(&reference_node()));
 
@@ -163,7 +163,7 @@ async fn a_release_is_its_trailer_and_a_probe_runs_it() {
     assert!(status.success());
     assert_eq!(digest_of(&out), other.sha256);
 
-    let place = Place::new(root.path(), "n1");
+    let place = NodeSetup::new(root.path(), "n1");
     let node = place.start_healthy(&one.path).await;
     assert_eq!(
         place.health().await.unwrap().json(),
@@ -175,9 +175,9 @@ async fn a_release_is_its_trailer_and_a_probe_runs_it() {
 }
 
 #[tokio::test]
-async fn a_damaged_trailer_is_refused() {
+async fn corrupt_trailer_is_rejected() {
     let root = TempDir::new().unwrap();
-    let release = sound(&root);
+    let release = good_release(&root);
     let mut bytes = fs::read(&release.path).unwrap();
     let at = bytes.len() - 60;
     bytes[at] ^= 1;
@@ -198,10 +198,10 @@ async fn a_damaged_trailer_is_refused() {
 }
 
 #[tokio::test]
-async fn peers_see_one_another_and_a_drain_lasts_until_the_next_heartbeat() {
+async fn peer_drain_mark_lasts_until_next_heartbeat() {
     let root = TempDir::new().unwrap();
-    let release = sound(&root);
-    let mut places = Place::cluster(root.path(), 3);
+    let release = good_release(&root);
+    let mut places = NodeSetup::cluster(root.path(), 3);
     // Give the first node a long heartbeat interval, so that a peer's drain mark on it stays
     // visible.
     places[0].environment = vec![
@@ -211,30 +211,30 @@ async fn peers_see_one_another_and_a_drain_lasts_until_the_next_heartbeat() {
     let first = places[0].start_healthy(&release.path).await;
     let second = places[1].start_healthy(&release.path).await;
     let third = places[2].start_healthy(&release.path).await;
-    let seen = second.wait_sees("n1", 0).await;
-    second.wait_sees("n3", 0).await;
-    third.wait_sees("n1", 0).await;
-    first.wait_sees("n2", 0).await;
+    let seen = second.wait_for_peer("n1", 0).await;
+    second.wait_for_peer("n3", 0).await;
+    third.wait_for_peer("n1", 0).await;
+    first.wait_for_peer("n2", 0).await;
 
     let drain = "/api/v1/admin/nodes/n1/drain";
     // Start right after a heartbeat, so that the mark is visible for 3 s.
-    second.wait_sees("n1", seen).await;
+    second.wait_for_peer("n1", seen).await;
     // A join that is still in flight can undo the first mark.
     let mut is_marked = false;
     for _ in 0..3 {
-        let answer = places[1].post(drain, &json!({})).await.unwrap();
+        let response = places[1].post(drain, &json!({})).await.unwrap();
         assert_eq!(
-            (answer.status, answer.json()["success"].clone()),
+            (response.status, response.json()["success"].clone()),
             (200, json!(true))
         );
-        is_marked |= second.sees("n1").await.is_none();
+        is_marked |= second.peer_last_seen("n1").await.is_none();
     }
     assert!(is_marked, "the mark shows at once");
     assert!(
-        third.sees("n1").await.is_some(),
+        third.peer_last_seen("n1").await.is_some(),
         "another node's list is its own"
     );
-    second.wait_sees("n1", 0).await;
+    second.wait_for_peer("n1", 0).await;
 
     let own = places[0].post(drain, &json!({})).await.unwrap();
     assert_eq!(
@@ -262,29 +262,29 @@ async fn peers_see_one_another_and_a_drain_lasts_until_the_next_heartbeat() {
 }
 
 #[tokio::test]
-async fn a_restarted_node_is_seen_again_with_a_newer_last_seen_and_a_dead_one_goes_offline() {
+async fn peer_goes_offline_and_returns_after_restart() {
     let root = TempDir::new().unwrap();
-    let release = sound(&root);
-    let places = Place::cluster(root.path(), 2);
+    let release = good_release(&root);
+    let places = NodeSetup::cluster(root.path(), 2);
     let first = places[0].start_healthy(&release.path).await;
     let second = places[1].start_healthy(&release.path).await;
-    let before = first.wait_sees("n2", 0).await;
+    let before = first.wait_for_peer("n2", 0).await;
     second.stop().await;
-    wait_until(PATIENCE, "n1 lists n2 as offline", || async {
-        first.sees("n2").await.is_none()
+    wait_until(NODE_TIMEOUT, "n1 lists n2 as offline", || async {
+        first.peer_last_seen("n2").await.is_none()
     })
     .await;
     let second = places[1].start_healthy(&release.path).await;
-    assert!(first.wait_sees("n2", before).await > before);
+    assert!(first.wait_for_peer("n2", before).await > before);
     second.stop().await;
     first.stop().await;
 }
 
 #[tokio::test]
-async fn with_a_user_every_route_but_health_needs_a_token() {
+async fn login_protects_every_route_except_health() {
     let root = TempDir::new().unwrap();
-    let release = sound(&root);
-    let mut place = Place::new(root.path(), "n1");
+    let release = good_release(&root);
+    let mut place = NodeSetup::new(root.path(), "n1");
     place
         .environment
         .push(("REFERENCE_USERNAME", "admin".to_owned()));
@@ -307,47 +307,47 @@ async fn with_a_user_every_route_but_health_needs_a_token() {
             .status,
         401
     );
-    let answer = place
+    let response = place
         .post("/api/v1/auth/login", &login("twelve letters"))
         .await
         .unwrap();
-    let bearer = format!("Bearer {}", answer.json()["token"].as_str().unwrap());
+    let bearer = format!("Bearer {}", response.json()["token"].as_str().unwrap());
     let path = "/api/v1/cluster/peers";
     let headers = [("authorization", bearer.as_str())];
-    let answer = http::request_with("GET", &place.port.address(), path, None, &headers)
+    let response = http::request_with_headers("GET", &place.port.address(), path, None, &headers)
         .await
         .unwrap();
-    assert_eq!(answer.status, 200);
+    assert_eq!(response.status, 200);
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_backup_is_on_disk() {
+async fn backup_is_written_to_disk() {
     let root = TempDir::new().unwrap();
-    let release = sound(&root);
-    let place = Place::new(root.path(), "n1");
+    let release = good_release(&root);
+    let place = NodeSetup::new(root.path(), "n1");
     let node = place.start_healthy(&release.path).await;
     assert!(place.put("key", "value in the backup").await);
-    let answer = place
+    let response = place
         .post("/api/v1/admin/backup", &json!({}))
         .await
         .unwrap()
         .json();
-    assert_eq!(answer["success"], true);
+    assert_eq!(response["success"], true);
     let file = place
         .data_dir
         .join("backups")
-        .join(answer["backup"]["id"].as_str().unwrap())
+        .join(response["backup"]["id"].as_str().unwrap())
         .join("data.log");
     assert!(String::from_utf8_lossy(&fs::read(file).unwrap()).contains("value in the backup"));
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_closed_log_pipe_stops_no_write() {
+async fn closed_log_pipe_does_not_block_writes() {
     let root = TempDir::new().unwrap();
-    let release = sound(&root);
-    let place = Place::new(root.path(), "n1");
+    let release = good_release(&root);
+    let place = NodeSetup::new(root.path(), "n1");
     let (reader, writer) = std::io::pipe().unwrap();
     let node = place.start_with(
         &release.path,
@@ -364,24 +364,24 @@ async fn a_closed_log_pipe_stops_no_write() {
 }
 
 #[tokio::test]
-async fn neither_port_nor_data_directory_is_shared() {
+async fn port_and_data_directory_are_exclusive() {
     let root = TempDir::new().unwrap();
-    let release = sound(&root);
-    let place = Place::new(root.path(), "n1");
+    let release = good_release(&root);
+    let place = NodeSetup::new(root.path(), "n1");
     let node = place.start_healthy(&release.path).await;
 
     let mut same_port = place.start(&release.path);
-    assert_eq!(same_port.exit(PATIENCE).await, Some(Ok(1)));
+    assert_eq!(same_port.exit(NODE_TIMEOUT).await, Some(Ok(1)));
     assert!(
         place.log_text().contains("cannot listen on"),
         "{}",
         place.log_text()
     );
 
-    let mut same_data = Place::new(root.path(), "n2");
+    let mut same_data = NodeSetup::new(root.path(), "n2");
     same_data.data_dir = place.data_dir.clone();
     let mut second = same_data.start(&release.path);
-    assert_eq!(second.exit(PATIENCE).await, Some(Ok(1)));
+    assert_eq!(second.exit(NODE_TIMEOUT).await, Some(Ok(1)));
     assert!(
         same_data.log_text().contains("in use by another process"),
         "{}",
@@ -393,32 +393,33 @@ async fn neither_port_nor_data_directory_is_shared() {
 }
 
 #[tokio::test]
-async fn a_request_in_flight_is_finished_at_a_stop() {
+async fn shutdown_finishes_in_flight_request() {
     let root = TempDir::new().unwrap();
-    let release = Recipe::faulty("1.0.0", "slow-health=700").mint(&root.path().join("slow"));
-    let place = Place::new(root.path(), "n1");
+    let release = Recipe::faulty("1.0.0", "slow-health=700").build(&root.path().join("slow"));
+    let place = NodeSetup::new(root.path(), "n1");
     let mut node = place.start_healthy(&release.path).await;
     let address = place.port.address();
-    let asked = tokio::spawn(async move { http::request("GET", &address, "/health", None).await });
+    let request =
+        tokio::spawn(async move { http::request("GET", &address, "/health", None).await });
     let log = place.log.clone();
     // Send the signal after the request has connected and before its slow response.
-    wait_until(PATIENCE, "the request has a connection", || async {
+    wait_until(NODE_TIMEOUT, "the request has a connection", || async {
         place.connections() > 0
     })
     .await;
     node.signal(Signal::TERM);
-    let answer = asked.await.unwrap();
-    assert_eq!(answer.expect("the request is still answered").status, 200);
+    let response = request.await.unwrap();
+    assert_eq!(response.expect("the request is still answered").status, 200);
     assert_eq!(node.exit(Duration::from_secs(5)).await, Some(Ok(0)));
     assert!(fs::read_to_string(log).unwrap().contains("saved, bye"));
 }
 
 #[tokio::test]
-async fn interrupt_stops_it_too() {
+async fn sigint_stops_the_node() {
     let root = TempDir::new().unwrap();
-    let release = sound(&root);
-    let place = Place::new(root.path(), "n1");
+    let release = good_release(&root);
+    let place = NodeSetup::new(root.path(), "n1");
     let mut node = place.start_healthy(&release.path).await;
     node.signal(Signal::INT);
-    assert_eq!(node.exit(PATIENCE).await, Some(Ok(0)));
+    assert_eq!(node.exit(NODE_TIMEOUT).await, Some(Ok(0)));
 }

@@ -42,21 +42,21 @@ const LONG: Duration = Duration::from_secs(10);
 const SHORT: Duration = Duration::from_millis(300);
 
 #[tokio::test]
-async fn every_mode_keeps_its_promise() {
+async fn each_origin_mode_behaves_as_documented() {
     let origin = Origin::start().await;
     let file: Vec<u8> = (0..100_000_u32).map(|number| number as u8).collect();
-    let offer = |name: &str, mode: Mode| origin.offer(name, file.clone(), mode);
+    let offer = |name: &str, mode: Mode| origin.serve(name, file.clone(), mode);
 
-    let url = offer("honest", Mode::Honest);
+    let url = offer("honest", Mode::Normal);
     assert_eq!(read(&url, usize::MAX, LONG).await.1, file);
-    assert_eq!(origin.reads("honest"), 1);
+    assert_eq!(origin.request_count("honest"), 1);
 
     let (head, _) = read(&origin.url("absent"), usize::MAX, LONG).await;
     assert!(head.starts_with("HTTP/1.1 404"), "{head}");
     let (head, _) = read(&offer("broken", Mode::Status(500)), usize::MAX, LONG).await;
     assert!(head.starts_with("HTTP/1.1 500"), "{head}");
 
-    let (head, body) = read(&offer("short", Mode::EndsShort), usize::MAX, LONG).await;
+    let (head, body) = read(&offer("short", Mode::Truncated), usize::MAX, LONG).await;
     assert!(head.contains("content-length: 100000"), "{head}");
     assert_eq!(body, file[..50_000]);
 
@@ -82,6 +82,6 @@ async fn every_mode_keeps_its_promise() {
     assert_eq!(second.len(), file.len());
     assert_ne!(second, file);
 
-    let (head, body) = read(&offer("silent", Mode::Silent), usize::MAX, SHORT).await;
+    let (head, body) = read(&offer("silent", Mode::Unresponsive), usize::MAX, SHORT).await;
     assert!(head.is_empty() && body.is_empty());
 }

@@ -9,7 +9,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::decision::decide::{Decision, decide};
 use aegis_updates_core::decision::permit;
-use aegis_updates_core::fleet::view::{ClusterView, Heard, Host, Sample, Voter};
+use aegis_updates_core::fleet::view::{ClusterView, Host, Liveness, Sample, Voter};
 use aegis_updates_core::host_machine::Input;
 use aegis_updates_core::state_machine::apply::{Outcome, apply, apply_first_of_term};
 use aegis_updates_core::state_machine::check::check;
@@ -22,9 +22,9 @@ use aegis_updates_testbed::rules::i02;
 use aegis_updates_testbed::simulation::invariants::{facts, i10};
 use aegis_updates_testbed::simulation::oracle::{Step, Times};
 
-use super::small::{HOSTS, Letter, PLAN, Small, Stamped, member, name};
+use super::small::{CommittedState, HOSTS, Message, Model, PLAN, member, name};
 
-impl Small {
+impl Model {
     pub fn position(&self) -> Position {
         Position {
             index: self.newest.index + 1,
@@ -36,14 +36,14 @@ impl Small {
     /// Makes `state` the newest committed state, and applies it on every member that is not
     /// lagging.
     pub fn push(&mut self, state: State) {
-        let meaning = meaning(&state);
+        let state_digest = state_digest(&state);
         let index = self.newest.index + 1;
-        self.newest = Rc::new(Stamped {
+        self.newest = Rc::new(CommittedState {
             state,
             index,
-            meaning,
+            digest: state_digest,
         });
-        for seat in self.seats.iter_mut().filter(|seat| seat.lags.is_none()) {
+        for seat in self.hosts.iter_mut().filter(|seat| seat.lags.is_none()) {
             seat.applied = Rc::clone(&self.newest);
         }
     }
@@ -74,15 +74,15 @@ impl Small {
             facts: &facts,
             times: &Times::default(),
         };
-        let ended = i10::judge_state(&step).err().map(|detail| ("I10", detail));
-        let broken = facts::judge(&step).or(ended);
+        let ended = i10::check_state(&step).err().map(|detail| ("I10", detail));
+        let broken = facts::check(&step).or(ended);
         let broken = broken.map(|(which, detail)| format!("{which}: {detail}"));
-        let torn = check(&state).first().map(|first| format!("check: {first}"));
-        let torn = torn.filter(|_| !self.setup.new_leaders_free_slots);
-        self.wrong = self.wrong.take().or(broken).or(torn);
-        let stands = matches!(result, Ok(_) | Err(Refusal::TermNotOpen));
+        let inconsistent = check(&state).first().map(|first| format!("check: {first}"));
+        let inconsistent = inconsistent.filter(|_| !self.setup.new_leaders_free_slots);
+        self.violation = self.violation.take().or(broken).or(inconsistent);
+        let not_rejected = matches!(result, Ok(_) | Err(Refusal::TermNotOpen));
         self.push(state);
-        stands
+        not_rejected
     }
 
     pub fn append_decided(&mut self, command: Option<Command>) {
@@ -94,7 +94,7 @@ impl Small {
         }
     }
 
-    pub fn operator(&mut self, command: Command) {
+    pub fn append_as_operator(&mut self, command: Command) {
         let operator = Principal::Token {
             id: "operator".to_owned(),
             role: Role::Operator,
@@ -109,21 +109,21 @@ impl Small {
         self.append_decided(Some(Command::OpenTerm(OpenTerm { idle_ms: Some(0) })));
     }
 
-    pub fn deliver(&mut self, from: usize, letter: Letter) {
+    pub fn deliver(&mut self, from: usize, message: Message) {
         let actor = Principal::Member {
             member: member(from),
         };
-        match letter {
-            Letter::Report(report) => {
+        match message {
+            Message::Report(report) => {
                 let sequence = report.sequence;
                 if !self.append(actor, Command::Observe(report)) {
-                    self.tell(from, Input::ReportRefused { sequence });
+                    self.send_input(from, Input::ReportRefused { sequence });
                 }
             }
-            Letter::Permit(permit) => {
-                let state = &self.seats[self.leader].applied.state;
+            Message::Permit(permit) => {
+                let state = &self.hosts[self.leader].applied.state;
                 let node = name(from);
-                match permit::may(state, &self.view(), &node, &permit) {
+                match permit::check_permit(state, &self.view(), &node, &permit) {
                     Ok(()) => {
                         let entry = Command::AcceptPermit(AcceptPermit {
                             node,
@@ -131,12 +131,12 @@ impl Small {
                         });
                         if !self.append(actor, entry) {
                             let reason = "the log refused it".to_owned();
-                            self.tell(from, Input::PermitRefused { permit, reason });
+                            self.send_input(from, Input::PermitRefused { permit, reason });
                         }
                     }
                     Err(refusal) => {
                         let reason = format!("{refusal:?}");
-                        self.tell(from, Input::PermitRefused { permit, reason });
+                        self.send_input(from, Input::PermitRefused { permit, reason });
                     }
                 }
             }
@@ -144,21 +144,21 @@ impl Small {
     }
 
     pub fn decision(&self) -> Decision {
-        decide(&self.seats[self.leader].applied.state, &self.view())
+        decide(&self.hosts[self.leader].applied.state, &self.view())
     }
 
     /// Builds the leader's view from fresh health samples. Evidence becomes stale only if the
     /// decision is delayed afterwards.
     fn view(&self) -> ClusterView {
-        let head = &self.seats[self.leader].applied.state.head;
+        let head = &self.hosts[self.leader].applied.state.head;
         let host = |seat: usize| {
             let database = self.database(seat);
-            let ledger = &self.seats[seat].machine.ledger;
+            let ledger = &self.hosts[seat].machine.ledger;
             let sample = Sample {
                 healthy: database.healthy,
                 version: database.version,
                 digest: database.digest,
-                ready: self.seats[seat].ready,
+                ready: self.hosts[seat].ready,
                 drained: database.drained,
                 safe_to_stop: Ok(()),
                 disk_free_bytes: u64::MAX,
@@ -167,12 +167,12 @@ impl Small {
                 remarks: Default::default(),
             };
             let age = Millis(0);
-            let heard = Heard::Lately {
+            let heard = Liveness::Recent {
                 age,
                 sample: sample.into(),
             };
             let host = Host {
-                heard,
+                liveness: heard,
                 ..Host::default()
             };
             (name(seat), host)
@@ -180,7 +180,7 @@ impl Small {
         let voter = |seat| (member(seat), Voter { caught_up: true });
         ClusterView {
             me: Some(member(self.leader)),
-            leads: head.term.number == self.term && head.term.opened,
+            is_leader: head.term.number == self.term && head.term.opened,
             term: self.term,
             quorum_ack_age: Some(Millis(0)),
             membership_changing: false,
@@ -190,21 +190,21 @@ impl Small {
     }
 
     /// Checks the invariants that must hold in every state.
-    pub fn judge(&self) -> Result<(), String> {
-        if let Some(wrong) = &self.wrong {
+    pub fn check_invariants(&self) -> Result<(), String> {
+        if let Some(wrong) = &self.violation {
             return Err(wrong.clone());
         }
-        let down = (0..HOSTS).filter(|seat| self.seats[*seat].down_by_plan);
+        let down = (0..HOSTS).filter(|seat| self.hosts[*seat].down_by_plan);
         let down: Vec<_> = down.map(name).collect();
-        i02::judge(&down, 1).map_err(|why| format!("I2: {why}"))?;
-        if self.usual().is_empty() && !self.rests() {
+        i02::check_down_count(&down, 1).map_err(|why| format!("I2: {why}"))?;
+        if self.normal_moves().is_empty() && !self.is_settled() {
             return Err("I11: nothing can happen, and nothing rests".to_owned());
         }
         Ok(())
     }
 
     /// Returns the name of the plan's status.
-    pub fn end(&self) -> String {
+    pub fn plan_status(&self) -> String {
         let plan = self.newest.state.plans.get(&PLAN);
         plan.map_or_else(String::new, |plan| plan.status.name().to_owned())
     }
@@ -212,43 +212,49 @@ impl Small {
     /// Hashes everything that can affect later behaviour. History is left out, so that equivalent
     /// states reached by different paths are merged.
     pub fn fingerprint(&mut self) -> Digest {
-        let mut text = self.newest.meaning.clone();
-        for seat in &mut self.seats {
-            let known = seat.printed.take_if(|known| known.0 != seat.machine);
+        let mut text = self.newest.digest.clone();
+        for seat in &mut self.hosts {
+            let known = seat
+                .cached_fingerprint
+                .take_if(|known| known.0 != seat.machine);
             drop(known);
-            let printed = seat.printed.get_or_insert_with(|| {
+            let cached = seat.cached_fingerprint.get_or_insert_with(|| {
                 let print = Digest::of(format!("{:?}", seat.machine).as_bytes());
                 Rc::new((seat.machine.clone(), print))
             });
             let files = [
-                Some(printed.1),
+                Some(cached.1),
                 Some(seat.installed),
-                seat.aside,
+                seat.prepared,
                 seat.staged,
-                seat.kept,
-                seat.runs,
+                seat.backup,
+                seat.running,
             ];
             let flags = [seat.ready, seat.drained, seat.down_by_plan];
-            text.push_str(&seat.applied.meaning);
+            text.push_str(&seat.applied.digest);
             // Writing to a string does not fail.
             let _ = write!(
                 text,
                 "{files:?}{flags:?}{}{:?}{:?}",
-                seat.run, seat.lags, seat.acting
+                seat.run, seat.lags, seat.in_flight
             );
         }
-        let _ = write!(text, "{:?}{:?}{:?}", self.letters, self.decided, self.held);
+        let _ = write!(
+            text,
+            "{:?}{:?}{:?}",
+            self.messages, self.decided, self.delayed
+        );
         let _ = write!(text, "{} {} ", self.now_ms, self.appended_ms);
         let _ = write!(
             text,
             "{} {} {} {}",
-            self.term, self.leader, self.in_flight, self.troubles
+            self.term, self.leader, self.in_flight, self.fault_count
         );
         Digest::of(text.as_bytes())
     }
 }
 
-fn meaning(state: &State) -> String {
+fn state_digest(state: &State) -> String {
     let mut state = state.clone();
     state.head.journal = Default::default();
     image::digest_of_effects(&state).map_or_else(|error| error, |digest| digest.to_string())

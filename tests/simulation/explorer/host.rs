@@ -8,22 +8,22 @@ use std::collections::BTreeMap;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::fleet::observation::{Database, Report};
 use aegis_updates_core::host_machine::{
-    Action, Applied, Done, Effect, Failure, FailureKind, Gave, HealthProbe, Host as Machine, Input,
-    Now, Process, Source, advance,
+    Action, AppliedState, BinarySource, Effect, EffectDone, EffectOutput, Failure, FailureKind,
+    HealthProbe, Host as Machine, Input, Now, Process, advance,
 };
 
-use super::small::{HOSTS, Letter, PLAN, Small, name, new};
+use super::small::{HOSTS, Message, Model, PLAN, name, new};
 
 /// More rounds than any sequence of reports and invisible effects needs.
 const ROUNDS_MAX: u32 = 64;
 
-impl Small {
+impl Model {
     /// Steps every agent except the frozen one until it makes no more progress. Real drivers do
     /// this many times a second.
-    pub fn rounds(&mut self, frozen: Option<usize>) {
-        for seat in (0..HOSTS).filter(|seat| Some(*seat) != frozen) {
+    pub fn step_agents(&mut self, frozen: Option<usize>) {
+        for index in (0..HOSTS).filter(|index| Some(*index) != frozen) {
             for _ in 0..ROUNDS_MAX {
-                if self.seats[seat].acting.is_some() || !self.round(seat) {
+                if self.hosts[index].in_flight.is_some() || !self.step_agent(index) {
                     break;
                 }
             }
@@ -32,121 +32,121 @@ impl Small {
 
     /// Sends an agent its periodic inputs once. Returns true if its ledger (durable progress
     /// record) changed.
-    fn round(&mut self, seat: usize) -> bool {
-        let ledger = self.seats[seat].machine.ledger.clone();
+    fn step_agent(&mut self, index: usize) -> bool {
+        let ledger = self.hosts[index].machine.ledger.clone();
         let at_ms = self.now_ms;
-        self.tell(seat, Input::Contact { at_ms });
-        self.tell_applied(seat);
-        let look = HealthProbe {
+        self.send_input(index, Input::Contact { at_ms });
+        self.send_applied_state(index);
+        let probe = HealthProbe {
             at_ms,
-            database: self.database(seat),
-            answers: true,
-            unseen: None,
-            process: self.seats[seat].runs.map(|_| self.process(seat)),
+            database: self.database(index),
+            reports_healthy: true,
+            process_error: None,
+            process: self.hosts[index].running.map(|_| self.process(index)),
             detail: None,
-            serves_alone: seat == 0,
+            serves_alone: index == 0,
             managed: Default::default(),
         };
-        self.tell(seat, Input::HealthProbe(look));
-        self.deliver_unimportant(seat);
-        let unseen = |(_, act): &mut (u64, Effect)| !is_seen(act);
-        if let Some((id, act)) = self.seats[seat].acting.take_if(unseen) {
-            self.end_act(seat, id, &act);
+        self.send_input(index, Input::HealthProbe(probe));
+        self.deliver_unimportant(index);
+        let unseen = |(_, act): &mut (u64, Effect)| !is_observable(act);
+        if let Some((id, act)) = self.hosts[index].in_flight.take_if(unseen) {
+            self.finish_effect(index, id, &act);
         }
-        self.seats[seat].machine.ledger != ledger
+        self.hosts[index].machine.ledger != ledger
     }
 
-    fn tell_applied(&mut self, seat: usize) {
-        let state = &self.seats[seat].applied.state;
-        let Some(node) = state.nodes.get(&name(seat)) else {
+    fn send_applied_state(&mut self, index: usize) {
+        let state = &self.hosts[index].applied.state;
+        let Some(node) = state.nodes.get(&name(index)) else {
             return;
         };
-        let applied = Applied::of(node, state.live_plan(), false);
-        self.tell(seat, Input::Applied(applied));
+        let applied = AppliedState::for_node(node, state.live_plan(), false);
+        self.send_input(index, Input::AppliedState(applied));
     }
 
     /// Restarts a daemon, which retains only its ledger.
-    pub fn wake(&mut self, seat: usize) {
-        let ledger = self.seats[seat].machine.ledger.clone();
-        self.seats[seat].machine = Machine::new(ledger);
-        self.tell(seat, Input::Restarted);
-        self.rounds(None);
+    pub fn restart_daemon(&mut self, index: usize) {
+        let ledger = self.hosts[index].machine.ledger.clone();
+        self.hosts[index].machine = Machine::new(ledger);
+        self.send_input(index, Input::Restarted);
+        self.step_agents(None);
     }
 
-    pub fn tell(&mut self, seat: usize, input: Input) {
+    pub fn send_input(&mut self, index: usize, input: Input) {
         let now = Now {
             boot: Digest::from_bytes([1; 32]),
             ms: self.now_ms,
         };
-        for action in advance(&mut self.seats[seat].machine, input, now) {
+        for action in advance(&mut self.hosts[index].machine, input, now) {
             match action {
                 Action::Persist | Action::HealthProbe | Action::Cancel { .. } => {}
-                Action::SetReady(ready) => self.set_ready(seat, ready),
-                Action::Propose(report) => self.post(seat, Letter::Report(report)),
-                Action::Ask(permit) => self.post(seat, Letter::Permit(permit)),
-                Action::Run { id, act } => self.seats[seat].acting = Some((id, act)),
+                Action::SetReady(ready) => self.set_ready(index, ready),
+                Action::Propose(report) => self.post(index, Message::Report(report)),
+                Action::RequestPermit(permit) => self.post(index, Message::Permit(permit)),
+                Action::Run { id, effect: act } => self.hosts[index].in_flight = Some((id, act)),
             }
         }
     }
 
     /// Queues a message for the leader, unless an identical one is already in flight.
-    fn post(&mut self, seat: usize, letter: Letter) {
-        if !self.letters.contains(&(seat, letter.clone())) {
-            self.letters.push((seat, letter));
+    fn post(&mut self, index: usize, message: Message) {
+        if !self.messages.contains(&(index, message.clone())) {
+            self.messages.push((index, message));
         }
     }
 
     /// Immediately delivers this host's reports that cannot affect a decision.
-    fn deliver_unimportant(&mut self, seat: usize) {
+    fn deliver_unimportant(&mut self, index: usize) {
         let staged = self
             .newest
             .state
             .plans
             .get(&PLAN)
             .is_some_and(|plan| plan.all_staged());
-        let unimportant = |(from, letter): &(usize, Letter)| match letter {
-            Letter::Report(seen) => {
-                *from == seat && !(staged && matches!(seen.report, Report::Answered { .. }))
+        let unimportant = |(from, message): &(usize, Message)| match message {
+            Message::Report(seen) => {
+                *from == index && !(staged && matches!(seen.report, Report::Answered { .. }))
             }
-            Letter::Permit(_) => false,
+            Message::Permit(_) => false,
         };
-        while let Some(at) = self.letters.iter().position(unimportant) {
-            let (from, letter) = self.letters.remove(at);
-            self.deliver(from, letter);
+        while let Some(at) = self.messages.iter().position(unimportant) {
+            let (from, message) = self.messages.remove(at);
+            self.deliver(from, message);
         }
     }
 
-    fn set_ready(&mut self, seat: usize, ready: bool) {
-        let host = &mut self.seats[seat];
+    fn set_ready(&mut self, index: usize, ready: bool) {
+        let host = &mut self.hosts[index];
         let served = host.ready && !host.drained;
         host.ready = ready;
-        if served && !ready && self.is_healthy(seat) {
-            self.seats[seat].down_by_plan = true;
+        if served && !ready && self.is_healthy(index) {
+            self.hosts[index].down_by_plan = true;
         }
-        self.served(seat);
+        self.clear_down_if_serving(index);
     }
 
-    fn served(&mut self, seat: usize) {
-        let host = &self.seats[seat];
-        if host.ready && !host.drained && self.is_healthy(seat) {
-            self.seats[seat].down_by_plan = false;
+    fn clear_down_if_serving(&mut self, index: usize) {
+        let host = &self.hosts[index];
+        if host.ready && !host.drained && self.is_healthy(index) {
+            self.hosts[index].down_by_plan = false;
         }
     }
 
-    pub fn is_healthy(&self, seat: usize) -> bool {
-        let runs = self.seats[seat].runs;
-        runs.is_some() && !(self.setup.bad == Some(seat) && runs == Some(new()))
+    pub fn is_healthy(&self, index: usize) -> bool {
+        let runs = self.hosts[index].running;
+        runs.is_some() && !(self.setup.bad == Some(index) && runs == Some(new()))
     }
 
-    pub fn database(&self, seat: usize) -> Database {
-        let host = &self.seats[seat];
+    pub fn database(&self, index: usize) -> Database {
+        let host = &self.hosts[index];
         let version = |digest| if digest == new() { "2.0.0" } else { "1.0.0" };
-        let healthy = self.is_healthy(seat);
+        let healthy = self.is_healthy(index);
         Database {
-            digest: host.runs,
+            digest: host.running,
             installed: Some(host.installed),
             version: host
-                .runs
+                .running
                 .filter(|_| healthy)
                 .map(version)
                 .map(str::to_owned),
@@ -155,74 +155,74 @@ impl Small {
         }
     }
 
-    fn process(&self, seat: usize) -> Process {
-        let run = self.seats[seat].run;
+    fn process(&self, index: usize) -> Process {
+        let run = self.hosts[index].run;
         Process {
             pid: run,
             started: u64::from(run),
-            kept: true,
+            supervised: true,
         }
     }
 
-    pub fn act(&mut self, seat: usize) {
-        if let Some((id, act)) = self.seats[seat].acting.take() {
-            self.end_act(seat, id, &act);
+    pub fn run_effect(&mut self, index: usize) {
+        if let Some((id, act)) = self.hosts[index].in_flight.take() {
+            self.finish_effect(index, id, &act);
         }
     }
 
-    fn end_act(&mut self, seat: usize, id: u64, act: &Effect) {
-        let result = self.effect(seat, act);
-        self.tell(seat, Input::Done(Done { id, result }));
+    fn finish_effect(&mut self, index: usize, id: u64, act: &Effect) {
+        let result = self.apply_effect(index, act);
+        self.send_input(index, Input::EffectDone(EffectDone { id, result }));
     }
 
-    pub fn effect(&mut self, seat: usize, act: &Effect) -> Result<Gave, Failure> {
-        let (heard, now_ms, process) = (self.peers(seat), self.now_ms, self.process(seat));
-        let healthy = self.is_healthy(seat);
-        let host = &mut self.seats[seat];
-        let mut so = true;
-        let mut gave = Gave::Nothing;
+    pub fn apply_effect(&mut self, index: usize, act: &Effect) -> Result<EffectOutput, Failure> {
+        let (heard, now_ms, process) = (self.peers(index), self.now_ms, self.process(index));
+        let healthy = self.is_healthy(index);
+        let host = &mut self.hosts[index];
+        let mut succeeded = true;
+        let mut output = EffectOutput::Nothing;
         match act {
             Effect::WaitDrained { .. } | Effect::Flush { .. } => {}
             Effect::Stage { target, .. } => host.staged = Some(target.digest),
-            Effect::CheckBackup { digest, .. } => so = host.kept == Some(*digest),
+            Effect::CheckBackup { digest, .. } => succeeded = host.backup == Some(*digest),
             Effect::Drain { .. } => host.drained = true,
             Effect::Undrain => host.drained = false,
             Effect::BackUp { digest, .. } => {
-                host.kept = host.kept.or(host.runs.filter(|runs| runs == digest));
-                so = host.kept == Some(*digest);
+                host.backup = host.backup.or(host.running.filter(|runs| runs == digest));
+                succeeded = host.backup == Some(*digest);
             }
             Effect::Prepare { digest, from, .. } => {
                 let there = match from {
-                    Source::Staged => host.staged,
-                    Source::Backup => host.kept,
-                    Source::Running => host.runs,
+                    BinarySource::Staged => host.staged,
+                    BinarySource::Backup => host.backup,
+                    BinarySource::Running => host.running,
                 };
-                host.aside = there.filter(|there| there == digest);
-                so = host.aside.is_some();
+                host.prepared = there.filter(|there| there == digest);
+                succeeded = host.prepared.is_some();
             }
-            Effect::RemovePrepared => host.aside = None,
+            Effect::RemovePrepared => host.prepared = None,
             Effect::Swap { digest, .. } if host.installed == *digest => {}
             Effect::Swap { not_after_ms, .. }
                 if not_after_ms.is_some_and(|limit| now_ms > limit) =>
             {
-                return Err(Failure::new(FailureKind::Lapsed, "too late"));
+                return Err(Failure::new(FailureKind::LeaseExpired, "too late"));
             }
             Effect::Swap { digest, .. } => {
-                so = host.aside.take_if(|aside| aside == digest).is_some();
-                if so {
+                succeeded = host.prepared.take_if(|aside| aside == digest).is_some();
+                if succeeded {
                     host.installed = *digest;
                 }
             }
             Effect::Stop { .. } => {
                 host.down_by_plan |= healthy;
-                host.runs = None;
+                host.running = None;
             }
             Effect::Start { digest, .. } => {
-                if host.runs.is_none() {
-                    host.runs = Some(host.installed);
+                if host.running.is_none() {
+                    host.running = Some(host.installed);
                     host.run += 1;
                 }
-                so = host.runs == Some(*digest);
+                succeeded = host.running == Some(*digest);
                 let run = host.run;
                 let process = Process {
                     pid: run,
@@ -230,32 +230,32 @@ impl Small {
                     ..process
                 };
                 let digest = *digest;
-                gave = Gave::Started { process, digest };
+                output = EffectOutput::Started { process, digest };
             }
             Effect::Check { .. } | Effect::Data(_) => {}
-            Effect::AskPeers { .. } => gave = Gave::Peers(heard),
+            Effect::AskPeers { .. } => output = EffectOutput::Peers(heard),
         }
-        self.served(seat);
-        if so {
-            Ok(gave)
+        self.clear_down_if_serving(index);
+        if succeeded {
+            Ok(output)
         } else {
-            Err(Failure::new(FailureKind::Lasting, "not there"))
+            Err(Failure::new(FailureKind::Permanent, "not there"))
         }
     }
 
     /// Returns the healthy peers' reports on this host. Each has just seen it.
-    fn peers(&self, seat: usize) -> BTreeMap<String, Option<u64>> {
-        let host = &self.seats[seat];
-        let heard = u64::from(host.run) * 2 + u64::from(host.runs.is_some());
+    fn peers(&self, index: usize) -> BTreeMap<String, Option<u64>> {
+        let host = &self.hosts[index];
+        let heard = u64::from(host.run) * 2 + u64::from(host.running.is_some());
         (0..HOSTS)
-            .filter(|other| *other != seat && self.is_healthy(*other))
+            .filter(|other| *other != index && self.is_healthy(*other))
             .map(|other| (name(other).to_string(), Some(heard)))
             .collect()
     }
 }
 
 /// Returns whether clients or other hosts can observe this effect.
-const fn is_seen(act: &Effect) -> bool {
+const fn is_observable(act: &Effect) -> bool {
     matches!(
         act,
         Effect::Drain { .. } | Effect::Swap { .. } | Effect::Stop { .. } | Effect::Start { .. }

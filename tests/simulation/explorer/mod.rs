@@ -16,15 +16,15 @@ mod small;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use aegis_updates_core::base::digest::Digest;
-use moves::{Kind, Move};
-use small::{Setup, Small};
+use moves::{FaultKind, Move};
+use small::{Model, Setup};
 
 /// Default limit on the states of one exploration. The `STATES` variable overrides it.
 const STATES: u64 = 8_000;
 
 /// Statistics of one exploration.
 #[derive(Debug)]
-struct Visited {
+struct ExplorationStats {
     states: usize,
     moves: usize,
     depth: usize,
@@ -36,26 +36,26 @@ struct Visited {
 
 /// Visits every state reachable with at most `max_faults` faults of these kinds, up to the state
 /// limit. The search is breadth-first, so a violation is reported with a shortest path.
-fn explore(setup: Setup, kinds: &[Kind], troubles: u8) -> Result<Visited, String> {
+fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<ExplorationStats, String> {
     let states_max = aegis_updates_testbed::simulation::number("STATES", STATES) as usize;
-    let mut start = Small::start(setup);
+    let mut start = Model::start(setup);
     let first = start.fingerprint();
     let mut parents: HashMap<Digest, (Digest, Option<Move>)> =
         HashMap::from([(first, (first, None))]);
     let mut queue = VecDeque::from([(start, first, 0)]);
-    let mut visited = Visited {
+    let mut visited = ExplorationStats {
         states: 1,
         moves: 0,
         depth: 0,
         exhausted: true,
         ends: BTreeMap::new(),
     };
-    while let Some((small, print, depth)) = queue.pop_front() {
+    while let Some((small, fingerprint, depth)) = queue.pop_front() {
         visited.depth = depth;
-        if small.rests() {
-            *visited.ends.entry(small.end()).or_default() += 1;
+        if small.is_settled() {
+            *visited.ends.entry(small.plan_status()).or_default() += 1;
             // A delayed decision can still be appended after the plan has ended.
-            if small.held.is_none() {
+            if small.delayed.is_none() {
                 continue;
             }
         }
@@ -63,19 +63,19 @@ fn explore(setup: Setup, kinds: &[Kind], troubles: u8) -> Result<Visited, String
             visited.exhausted = false;
             continue;
         }
-        for one in small.moves(kinds, troubles) {
+        for one in small.moves(kinds, max_faults) {
             let mut next = small.clone();
-            next.take(&one);
+            next.apply_move(&one);
             visited.moves += 1;
-            let print_next = next.fingerprint();
-            if parents.contains_key(&print_next) {
+            let next_fingerprint = next.fingerprint();
+            if parents.contains_key(&next_fingerprint) {
                 continue;
             }
-            parents.insert(print_next, (print, Some(one)));
-            if let Err(wrong) = next.judge() {
-                return Err(format!("{wrong}\n{}", path(&parents, print_next)));
+            parents.insert(next_fingerprint, (fingerprint, Some(one)));
+            if let Err(violation) = next.check_invariants() {
+                return Err(format!("{violation}\n{}", path(&parents, next_fingerprint)));
             }
-            queue.push_back((next, print_next, depth + 1));
+            queue.push_back((next, next_fingerprint, depth + 1));
         }
         visited.states = parents.len();
     }
@@ -83,43 +83,48 @@ fn explore(setup: Setup, kinds: &[Kind], troubles: u8) -> Result<Visited, String
 }
 
 fn path(parents: &HashMap<Digest, (Digest, Option<Move>)>, to: Digest) -> String {
-    let mut words = Vec::new();
+    let mut steps = Vec::new();
     let mut at = to;
     while let Some((parent, Some(one))) = parents.get(&at) {
-        words.push(format!("{one:?}"));
+        steps.push(format!("{one:?}"));
         at = *parent;
     }
-    words.reverse();
-    words.join("\n")
+    steps.reverse();
+    steps.join("\n")
 }
 
 /// Runs an exploration and prints its statistics. Panics on a violation.
-fn told(what: &str, setup: Setup, kinds: &[Kind], troubles: u8) -> Visited {
-    let visited = explore(setup, kinds, troubles)
-        .unwrap_or_else(|wrong| panic!("{what}, {kinds:?}: {wrong}"));
-    println!("explored: {what}, {troubles} of {kinds:?}: {visited:?}");
+fn explore_and_report(
+    what: &str,
+    setup: Setup,
+    kinds: &[FaultKind],
+    max_faults: u8,
+) -> ExplorationStats {
+    let visited = explore(setup, kinds, max_faults)
+        .unwrap_or_else(|violation| panic!("{what}, {kinds:?}: {violation}"));
+    println!("explored: {what}, {max_faults} of {kinds:?}: {visited:?}");
     visited
 }
 
 /// Returns the number of faults allowed on one path: 1, unless `TROUBLES` overrides it.
-fn troubles() -> u8 {
+fn max_faults() -> u8 {
     aegis_updates_testbed::simulation::number("TROUBLES", 1) as u8
 }
 
 #[test]
-fn without_trouble_every_order_completes() {
-    let visited = told("a good release", Setup::default(), &[], 0);
+fn every_interleaving_completes_without_faults() {
+    let visited = explore_and_report("a good release", Setup::default(), &[], 0);
     let ends: Vec<_> = visited.ends.keys().map(String::as_str).collect();
     assert!(visited.exhausted && ends == ["Completed"], "{visited:?}");
 }
 
 #[test]
-fn a_good_release_with_a_trouble_anywhere() {
+fn good_release_is_safe_with_a_fault_anywhere() {
     let mut ends = BTreeSet::new();
-    for kind in Kind::ALL {
-        let visited = told("a good release", Setup::default(), &[kind], troubles());
+    for kind in FaultKind::ALL {
+        let visited = explore_and_report("a good release", Setup::default(), &[kind], max_faults());
         // Lagging members and delayed decisions produce more states than CI has time for.
-        let all = visited.exhausted || kind == Kind::Lateness || troubles() > 1;
+        let all = visited.exhausted || kind == FaultKind::Lateness || max_faults() > 1;
         assert!(all, "{kind:?}: {visited:?}");
         ends.extend(visited.ends.into_keys());
     }
@@ -131,14 +136,14 @@ fn a_good_release_with_a_trouble_anywhere() {
 
 /// The second node is the original leader's, so its successor must roll back both nodes.
 #[test]
-fn a_release_that_is_bad_on_the_second_node_with_a_trouble_anywhere() {
+fn bad_release_never_completes_with_a_fault_anywhere() {
     let setup = Setup {
         bad: Some(0),
         ..Setup::default()
     };
     let mut ends = BTreeSet::new();
-    for kind in Kind::ALL {
-        let visited = told("bad on the second node", setup, &[kind], troubles());
+    for kind in FaultKind::ALL {
+        let visited = explore_and_report("bad on the second node", setup, &[kind], max_faults());
         ends.extend(visited.ends.into_keys());
     }
     assert!(
@@ -149,12 +154,12 @@ fn a_release_that_is_bad_on_the_second_node_with_a_trouble_anywhere() {
 
 /// Tests the explorer itself. With a bug seeded in the model, it must find two hosts down at once.
 #[test]
-fn a_leader_that_frees_slots_is_found() {
+fn explorer_finds_seeded_slot_bug() {
     let setup = Setup {
         new_leaders_free_slots: true,
         ..Setup::default()
     };
-    let found = explore(setup, &[Kind::Leaders], 1)
+    let found = explore(setup, &[FaultKind::Leaders], 1)
         .err()
         .unwrap_or_default();
     assert!(found.starts_with("I2: "), "{found:?}");

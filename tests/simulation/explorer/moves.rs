@@ -5,17 +5,17 @@
 
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::state_machine::commands::{
-    CancelPlan, Command, FailHandoff, PausePlan, RollBackPlan,
+    CancelPlan, Command, PausePlan, RecordHandoffFailure, RollBackPlan,
 };
 
-use super::small::{HOSTS, PLAN, Small, member, name};
+use super::small::{HOSTS, Model, PLAN, member, name};
 
 /// Longer than a permit's lease and a grant's maximum age, so that one time jump expires both.
 const JUMP_MS: u64 = 6_000;
 /// Interval between a host's periodic inputs.
 const ROUND_MS: u64 = 250;
 /// Longer than all deadlines of one step together. A state that has not changed by then is stuck.
-const PATIENCE_MS: u64 = 100_000;
+const STALL_TIMEOUT_MS: u64 = 100_000;
 
 /// How many entries a member may lag, or a decision be delayed. This is more than a grant and its
 /// two permits.
@@ -33,12 +33,12 @@ pub enum Move {
     /// A lagging member applies all committed entries.
     CatchUp(usize),
     Wait,
-    Trouble(Trouble),
+    Fault(Fault),
 }
 
 /// Groups of faults. Each group is explored separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum FaultKind {
     Loss,
     Lateness,
     Leaders,
@@ -47,7 +47,7 @@ pub enum Kind {
     Operator,
 }
 
-impl Kind {
+impl FaultKind {
     pub const ALL: [Self; 6] = [
         Self::Loss,
         Self::Lateness,
@@ -59,10 +59,10 @@ impl Kind {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trouble {
+pub enum Fault {
     Lose(usize),
     /// A decision is delayed, and the leader decides again in the meantime.
-    Hold,
+    DelayDecision,
     HandoffFails,
     ChangeLeader(usize),
     Lag(usize),
@@ -79,37 +79,37 @@ pub enum Trouble {
     Rollback,
 }
 
-impl Trouble {
-    const fn kind(self) -> Kind {
+impl Fault {
+    const fn kind(self) -> FaultKind {
         match self {
-            Self::Lose(_) => Kind::Loss,
-            Self::Hold | Self::Lag(_) => Kind::Lateness,
-            Self::HandoffFails | Self::ChangeLeader(_) => Kind::Leaders,
-            Self::CrashBefore(_) | Self::CrashAfter(_) => Kind::Crashes,
-            Self::TimePasses | Self::Freeze(_) => Kind::Time,
-            Self::Pause | Self::Cancel | Self::Rollback => Kind::Operator,
+            Self::Lose(_) => FaultKind::Loss,
+            Self::DelayDecision | Self::Lag(_) => FaultKind::Lateness,
+            Self::HandoffFails | Self::ChangeLeader(_) => FaultKind::Leaders,
+            Self::CrashBefore(_) | Self::CrashAfter(_) => FaultKind::Crashes,
+            Self::TimePasses | Self::Freeze(_) => FaultKind::Time,
+            Self::Pause | Self::Cancel | Self::Rollback => FaultKind::Operator,
         }
     }
 }
 
-impl Small {
-    pub fn moves(&self, kinds: &[Kind], troubles_max: u8) -> Vec<Move> {
-        let mut moves = self.usual();
-        if self.troubles < troubles_max && !self.plan_is_final() {
-            let troubles = self.troubles().into_iter();
-            let wanted = troubles.filter(|trouble| kinds.contains(&trouble.kind()));
-            moves.extend(wanted.map(Move::Trouble));
+impl Model {
+    pub fn moves(&self, kinds: &[FaultKind], max_faults: u8) -> Vec<Move> {
+        let mut moves = self.normal_moves();
+        if self.fault_count < max_faults && !self.plan_is_final() {
+            let faults = self.possible_faults().into_iter();
+            let wanted = faults.filter(|fault| kinds.contains(&fault.kind()));
+            moves.extend(wanted.map(Move::Fault));
         }
         moves
     }
 
     /// Returns the moves that are possible without a fault. Empty only in a settled state.
-    pub fn usual(&self) -> Vec<Move> {
+    pub fn normal_moves(&self) -> Vec<Move> {
         let mut moves: Vec<Move> = (0..HOSTS)
-            .filter(|seat| self.seats[*seat].acting.is_some())
+            .filter(|index| self.hosts[*index].in_flight.is_some())
             .map(Move::Effect)
             .collect();
-        moves.extend((0..self.letters.len()).map(Move::Deliver));
+        moves.extend((0..self.messages.len()).map(Move::Deliver));
         if self.decided.is_some() {
             moves.push(Move::Append);
         } else if !self.in_flight {
@@ -117,131 +117,133 @@ impl Small {
             moves.extend(decision.proposal.map(|_| Move::Decide));
             moves.extend(decision.handoff.map(|_| Move::HandOver));
         }
-        let waits = moves.is_empty() && !self.rests();
-        moves.extend(self.held.iter().map(|_| Move::AppendHeld));
-        let lags = (0..HOSTS).filter(|seat| self.seats[*seat].lags.is_some());
+        let waits = moves.is_empty() && !self.is_settled();
+        moves.extend(self.delayed.iter().map(|_| Move::AppendHeld));
+        let lags = (0..HOSTS).filter(|index| self.hosts[*index].lags.is_some());
         moves.extend(lags.map(Move::CatchUp));
         moves.extend(waits.then_some(Move::Wait));
         moves
     }
 
-    fn troubles(&self) -> Vec<Trouble> {
-        let mut troubles: Vec<Trouble> = (0..self.letters.len()).map(Trouble::Lose).collect();
-        for seat in 0..HOSTS {
-            if self.seats[seat].acting.is_some() {
-                troubles.extend([
-                    Trouble::CrashBefore(seat),
-                    Trouble::CrashAfter(seat),
-                    Trouble::Freeze(seat),
+    fn possible_faults(&self) -> Vec<Fault> {
+        let mut faults: Vec<Fault> = (0..self.messages.len()).map(Fault::Lose).collect();
+        for index in 0..HOSTS {
+            if self.hosts[index].in_flight.is_some() {
+                faults.extend([
+                    Fault::CrashBefore(index),
+                    Fault::CrashAfter(index),
+                    Fault::Freeze(index),
                 ]);
             }
-            if seat != self.leader {
-                troubles.push(Trouble::ChangeLeader(seat));
+            if index != self.leader {
+                faults.push(Fault::ChangeLeader(index));
             }
-            if self.seats[seat].lags.is_none() {
-                troubles.push(Trouble::Lag(seat));
+            if self.hosts[index].lags.is_none() {
+                faults.push(Fault::Lag(index));
             }
         }
-        if self.decided.is_some() && self.held.is_none() {
-            troubles.push(Trouble::Hold);
+        if self.decided.is_some() && self.delayed.is_none() {
+            faults.push(Fault::DelayDecision);
         }
         if self.decided.is_none() && self.decision().handoff.is_some() {
-            troubles.push(Trouble::HandoffFails);
+            faults.push(Fault::HandoffFails);
         }
-        troubles.push(Trouble::TimePasses);
+        faults.push(Fault::TimePasses);
         let plan = self.newest.state.live_plan();
         if plan.is_some_and(|plan| plan.status == Status::InProgress) {
-            troubles.extend([Trouble::Pause, Trouble::Cancel, Trouble::Rollback]);
+            faults.extend([Fault::Pause, Fault::Cancel, Fault::Rollback]);
         }
-        troubles
+        faults
     }
 
-    pub fn take(&mut self, one: &Move) {
+    pub fn apply_move(&mut self, one: &Move) {
         match *one {
-            Move::Effect(seat) => self.act(seat),
+            Move::Effect(index) => self.run_effect(index),
             Move::Deliver(at) => {
-                let (from, letter) = self.letters.remove(at);
-                self.deliver(from, letter);
+                let (from, message) = self.messages.remove(at);
+                self.deliver(from, message);
             }
             Move::Decide => self.decided = self.decision().proposal,
             Move::Append => {
                 let command = self.decided.take();
-                self.in_flight = self.seats[self.leader].lags.is_some();
+                self.in_flight = self.hosts[self.leader].lags.is_some();
                 self.append_decided(command);
             }
             Move::AppendHeld => {
-                let command = self.held.take();
+                let command = self.delayed.take();
                 self.append_decided(command.map(|(command, _)| command));
             }
             Move::HandOver => {
                 let target = self.decision().handoff;
-                let to = (0..HOSTS).find(|seat| Some(member(*seat)) == target);
-                self.lead(to.unwrap_or(self.leader));
+                let to = (0..HOSTS).find(|index| Some(member(*index)) == target);
+                self.change_leader(to.unwrap_or(self.leader));
             }
-            Move::CatchUp(seat) => self.catch_up(seat),
+            Move::CatchUp(index) => self.catch_up(index),
             Move::Wait => self.wait(),
-            Move::Trouble(trouble) => {
-                self.troubles += 1;
-                self.strike(trouble);
+            Move::Fault(fault) => {
+                self.fault_count += 1;
+                self.inject_fault(fault);
             }
         }
-        self.patience_ends();
-        self.rounds(None);
+        self.expire_delays();
+        self.step_agents(None);
     }
 
     /// Ends lags and drops delayed decisions after `ENTRIES_LATE_MAX` entries. Otherwise each would
     /// be combined with every later state.
-    fn patience_ends(&mut self) {
+    fn expire_delays(&mut self) {
         let newest = self.newest.index;
         let over = |since: u64| newest >= since + ENTRIES_LATE_MAX;
-        if self.held.as_ref().is_some_and(|(_, since)| over(*since)) {
-            self.held = None;
+        if self.delayed.as_ref().is_some_and(|(_, since)| over(*since)) {
+            self.delayed = None;
         }
-        for seat in 0..HOSTS {
-            if self.seats[seat].lags.is_some_and(over) {
-                self.catch_up(seat);
+        for index in 0..HOSTS {
+            if self.hosts[index].lags.is_some_and(over) {
+                self.catch_up(index);
             }
         }
     }
 
-    fn strike(&mut self, trouble: Trouble) {
-        match trouble {
-            Trouble::Lose(at) => {
-                self.letters.remove(at);
+    fn inject_fault(&mut self, fault: Fault) {
+        match fault {
+            Fault::Lose(at) => {
+                self.messages.remove(at);
             }
-            Trouble::Hold => {
+            Fault::DelayDecision => {
                 let since = self.newest.index;
-                self.held = self.decided.take().map(|command| (command, since));
+                self.delayed = self.decided.take().map(|command| (command, since));
             }
-            Trouble::HandoffFails => {
-                let failed = Command::FailHandoff(FailHandoff {
+            Fault::HandoffFails => {
+                let failed = Command::RecordHandoffFailure(RecordHandoffFailure {
                     target: self.decision().handoff,
                     reason: "it did not take over".to_owned(),
                 });
                 self.append_decided(Some(failed));
             }
-            Trouble::ChangeLeader(to) => self.lead(to),
-            Trouble::Lag(seat) => self.seats[seat].lags = Some(self.newest.index),
-            Trouble::CrashBefore(seat) => {
-                self.seats[seat].acting = None;
-                self.wake(seat);
+            Fault::ChangeLeader(to) => self.change_leader(to),
+            Fault::Lag(index) => self.hosts[index].lags = Some(self.newest.index),
+            Fault::CrashBefore(index) => {
+                self.hosts[index].in_flight = None;
+                self.restart_daemon(index);
             }
-            Trouble::CrashAfter(seat) => {
-                if let Some((_, act)) = self.seats[seat].acting.take() {
+            Fault::CrashAfter(index) => {
+                if let Some((_, act)) = self.hosts[index].in_flight.take() {
                     // The result is lost in the crash.
-                    let _ = self.effect(seat, &act);
+                    let _ = self.apply_effect(index, &act);
                 }
-                self.wake(seat);
+                self.restart_daemon(index);
             }
-            Trouble::TimePasses => self.now_ms += JUMP_MS,
-            Trouble::Freeze(seat) => {
+            Fault::TimePasses => self.now_ms += JUMP_MS,
+            Fault::Freeze(index) => {
                 self.now_ms += JUMP_MS;
-                self.rounds(Some(seat));
-                self.act(seat);
+                self.step_agents(Some(index));
+                self.run_effect(index);
             }
-            Trouble::Pause => self.operator(Command::PausePlan(PausePlan { plan: PLAN })),
-            Trouble::Cancel => self.operator(Command::CancelPlan(CancelPlan { plan: PLAN })),
-            Trouble::Rollback => self.operator(Command::RollBackPlan(RollBackPlan {
+            Fault::Pause => self.append_as_operator(Command::PausePlan(PausePlan { plan: PLAN })),
+            Fault::Cancel => {
+                self.append_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
+            }
+            Fault::Rollback => self.append_as_operator(Command::RollBackPlan(RollBackPlan {
                 plan: PLAN,
                 nodes: None,
                 data: Default::default(),
@@ -252,21 +254,21 @@ impl Small {
     /// Advances time until another move is possible or the state is settled. Records an I11
     /// violation on timeout.
     fn wait(&mut self) {
-        let until_ms = self.now_ms + PATIENCE_MS;
+        let until_ms = self.now_ms + STALL_TIMEOUT_MS;
         while self.now_ms < until_ms {
             self.now_ms += ROUND_MS;
-            self.rounds(None);
-            if self.usual() != [Move::Wait] {
+            self.step_agents(None);
+            if self.normal_moves() != [Move::Wait] {
                 return;
             }
         }
-        self.wrong = Some(format!("I11: nothing moves for {PATIENCE_MS} ms"));
+        self.violation = Some(format!("I11: nothing moves for {STALL_TIMEOUT_MS} ms"));
     }
 
-    fn lead(&mut self, seat: usize) {
-        self.leader = seat;
+    fn change_leader(&mut self, index: usize) {
+        self.leader = index;
         self.term += 1;
-        (self.decided, self.held, self.in_flight) = (None, None, false);
+        (self.decided, self.delayed, self.in_flight) = (None, None, false);
         self.open_term();
         if self.setup.new_leaders_free_slots {
             let mut state = self.newest.state.clone();
@@ -277,10 +279,10 @@ impl Small {
         }
     }
 
-    fn catch_up(&mut self, seat: usize) {
-        self.seats[seat].lags = None;
-        self.seats[seat].applied = self.newest.clone();
-        self.in_flight &= seat != self.leader;
+    fn catch_up(&mut self, index: usize) {
+        self.hosts[index].lags = None;
+        self.hosts[index].applied = self.newest.clone();
+        self.in_flight &= index != self.leader;
     }
 
     fn plan_is_final(&self) -> bool {
@@ -290,18 +292,18 @@ impl Small {
 
     /// Returns whether the plan has ended or waits for an operator, and no healthy database is out
     /// of rotation or holds a slot (a unit of the disruption budget).
-    pub fn rests(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         let plan = self.newest.state.plans.get(&PLAN);
         let over = plan.is_some_and(|plan| {
             let paused = matches!(plan.status, Status::Paused { .. });
             plan.status.is_final() || (paused && !plan.cancelling)
         });
-        let kept_away = |seat: &usize| {
-            let host = &self.seats[*seat];
-            let node = self.newest.state.nodes.get(&name(*seat));
+        let out_of_rotation = |index: &usize| {
+            let host = &self.hosts[*index];
+            let node = self.newest.state.nodes.get(&name(*index));
             let holds = node.is_some_and(|node| node.slot.is_some());
-            self.is_healthy(*seat) && (!host.ready || host.drained || holds)
+            self.is_healthy(*index) && (!host.ready || host.drained || holds)
         };
-        over && !(0..HOSTS).any(|seat| kept_away(&seat))
+        over && !(0..HOSTS).any(|index| out_of_rotation(&index))
     }
 }

@@ -36,66 +36,66 @@ pub struct Setup {
 
 /// The cluster state at one log index, with a digest that ignores the journal.
 #[derive(Debug)]
-pub struct Stamped {
+pub struct CommittedState {
     pub state: State,
     pub index: u64,
-    pub meaning: String,
+    pub digest: String,
 }
 
 /// One model host: its agent state machine, its files and its database process.
 #[derive(Debug, Clone)]
-pub struct Seat {
+pub struct ModelHost {
     pub machine: Machine,
     pub installed: Digest,
-    pub aside: Option<Digest>,
+    pub prepared: Option<Digest>,
     pub staged: Option<Digest>,
-    pub kept: Option<Digest>,
-    pub runs: Option<Digest>,
+    pub backup: Option<Digest>,
+    pub running: Option<Digest>,
     pub run: u32,
     pub ready: bool,
     pub drained: bool,
-    pub acting: Option<(u64, Effect)>,
+    pub in_flight: Option<(u64, Effect)>,
     /// The daemon took the database out of rotation while it was serving.
     pub down_by_plan: bool,
     /// The cluster state that this host's member has applied.
-    pub applied: Rc<Stamped>,
+    pub applied: Rc<CommittedState>,
     /// The log index at which the member began to lag. It applies nothing until it catches up, at
     /// most `ENTRIES_LATE_MAX` entries later.
     pub lags: Option<u64>,
     /// The state machine when it was last fingerprinted, and that digest. Cached because most moves
     /// change only one host.
-    pub printed: Option<Rc<(Machine, Digest)>>,
+    pub cached_fingerprint: Option<Rc<(Machine, Digest)>>,
 }
 
 /// A message from a host to the leader: a report, or a request for a permit to drain or restart.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Letter {
+pub enum Message {
     Report(Observation),
     Permit(Permit),
 }
 
 /// One state of the search.
 #[derive(Debug, Clone)]
-pub struct Small {
+pub struct Model {
     pub setup: Setup,
     pub now_ms: u64,
     /// When the newest entry was appended.
     pub appended_ms: u64,
     pub term: u64,
     pub leader: usize,
-    pub newest: Rc<Stamped>,
-    pub seats: Vec<Seat>,
-    pub letters: Vec<(usize, Letter)>,
+    pub newest: Rc<CommittedState>,
+    pub hosts: Vec<ModelHost>,
+    pub messages: Vec<(usize, Message)>,
     /// A decision that the leader has not appended yet.
     pub decided: Option<Command>,
     /// A delayed decision, with the log index at which the delay began. The leader may decide again
     /// in the meantime.
-    pub held: Option<(Command, u64)>,
+    pub delayed: Option<(Command, u64)>,
     /// The leader is lagging and has not applied its last proposal.
     pub in_flight: bool,
-    pub troubles: u8,
+    pub fault_count: u8,
     /// The first violation on this path.
-    pub wrong: Option<String>,
+    pub violation: Option<String>,
 }
 
 pub fn old() -> Digest {
@@ -114,49 +114,49 @@ pub fn member(seat: usize) -> MemberId {
     MemberId(seat as u64 + 1)
 }
 
-impl Small {
+impl Model {
     /// Returns the initial state: a formed cluster with the release staged on the plan's nodes. The
     /// order of moves matters only from here on.
     pub fn start(setup: Setup) -> Self {
-        let nothing = Rc::new(Stamped {
+        let nothing = Rc::new(CommittedState {
             state: State::default(),
             index: 0,
-            meaning: String::new(),
+            digest: String::new(),
         });
-        let seat = |number: usize| Seat {
+        let seat = |number: usize| ModelHost {
             machine: Machine::new(Ledger::new(name(number))),
             installed: old(),
-            aside: None,
+            prepared: None,
             staged: None,
-            kept: None,
-            runs: Some(old()),
+            backup: None,
+            running: Some(old()),
             run: 1,
             ready: true,
             drained: false,
-            acting: None,
+            in_flight: None,
             down_by_plan: false,
             applied: Rc::clone(&nothing),
             lags: None,
-            printed: None,
+            cached_fingerprint: None,
         };
-        let mut small = Self {
+        let mut model = Self {
             setup,
             now_ms: 1_000,
             appended_ms: 1_000,
             term: 1,
             leader: 0,
             newest: Rc::clone(&nothing),
-            seats: (0..HOSTS).map(seat).collect(),
-            letters: Vec::new(),
+            hosts: (0..HOSTS).map(seat).collect(),
+            messages: Vec::new(),
             decided: None,
-            held: None,
+            delayed: None,
             in_flight: false,
-            troubles: 0,
-            wrong: None,
+            fault_count: 0,
+            violation: None,
         };
-        small.form();
-        small.plan();
-        small
+        model.form();
+        model.plan();
+        model
     }
 
     fn form(&mut self) {
@@ -213,7 +213,7 @@ impl Small {
         apply_membership(&mut state, self.position(), &members, &members, false);
         self.push(state);
         for seat in 0..HOSTS {
-            self.wake(seat);
+            self.restart_daemon(seat);
         }
     }
 
@@ -222,8 +222,8 @@ impl Small {
             member: member(0),
             person: None,
         };
-        self.quietly(|small| {
-            small
+        self.run_until(|model| {
+            model
                 .newest
                 .state
                 .nodes
@@ -255,8 +255,8 @@ impl Small {
             basis: None,
         });
         self.append(admin, execute);
-        self.quietly(|small| {
-            small
+        self.run_until(|model| {
+            model
                 .newest
                 .state
                 .live_plan()
@@ -265,13 +265,13 @@ impl Small {
     }
 
     /// Takes the first normal move repeatedly until the condition holds.
-    fn quietly(&mut self, so: impl Fn(&Self) -> bool) {
+    fn run_until(&mut self, condition: impl Fn(&Self) -> bool) {
         for _ in 0..200 {
-            if so(self) {
+            if condition(self) {
                 return;
             }
-            let first = self.usual().into_iter().next();
-            self.take(&first.expect("something can happen"));
+            let first = self.normal_moves().into_iter().next();
+            self.apply_move(&first.expect("something can happen"));
         }
         panic!("the setup did not reach the expected state");
     }

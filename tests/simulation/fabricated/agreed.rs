@@ -12,63 +12,63 @@ use aegis_updates_core::snapshots;
 use aegis_updates_core::snapshots::Snapshot;
 use aegis_updates_core::state_machine::commands::{Command, ExecutePlan, PausePlan, ReplaceAdmin};
 use aegis_updates_core::state_machine::state::State;
-use aegis_updates_testbed::simulation::invariants::orders::{Holder, Orders};
+use aegis_updates_testbed::simulation::invariants::orders::{CommandHistory, TokenHistory};
 use aegis_updates_testbed::simulation::invariants::{i16, i17, i19};
 use aegis_updates_testbed::simulation::world::keys;
 
-use super::{judged, name, world};
+use super::{name, run_check, world};
 
 /// Returns a history with five approvers. Olga is the plan's author and issued Fred's token. Ann,
 /// Bob and Eve are independent of her.
-fn people() -> Orders {
-    let mut orders = Orders::default();
+fn history_with_approvers() -> CommandHistory {
+    let mut history = CommandHistory::default();
     for who in ["ann", "bob", "eve", "olga", "fred"] {
-        let holder = Holder {
-            made_by: if who == "fred" { "olga" } else { "admin" }.to_owned(),
+        let holder = TokenHistory {
+            issued_by: if who == "fred" { "olga" } else { "admin" }.to_owned(),
             key: Some(keys::public(who)),
             until_wall_ms: u64::MAX,
-            ..Holder::default()
+            ..TokenHistory::default()
         };
-        orders.tokens.insert(who.to_owned(), holder);
+        history.tokens.insert(who.to_owned(), holder);
     }
-    orders.makers.insert(PlanId(1), "olga".to_owned());
-    orders
+    history.authors.insert(PlanId(1), "olga".to_owned());
+    history
 }
 
 #[test]
-fn i16_approvals_by_the_maker_of_another_revision_by_outsiders_or_by_who_is_out() {
+fn i16_catches_invalid_approvals() {
     let state = world().oracle.state;
     let plan = state.plan(PlanId(1)).unwrap();
-    let mut orders = people();
-    orders.approvals_needed = 1;
-    let begins = |orders: &Orders, given: &[(u64, &str)]| {
+    let mut history = history_with_approvers();
+    history.approvals_needed = 1;
+    let can_start = |history: &CommandHistory, given: &[(u64, &str)]| {
         let given = given.iter().map(|(of, by)| (plan.id, *of, by.to_string()));
-        let orders = Orders {
+        let history = CommandHistory {
             approvals: given.collect(),
-            ..orders.clone()
+            ..history.clone()
         };
-        i16::approved(&orders, plan, 0).is_ok()
+        i16::check_approved(&history, plan, 0).is_ok()
     };
-    assert!(begins(&orders, &[(1, "fred")]));
-    assert!(!begins(&orders, &[(1, "olga"), (0, "ann")]));
-    orders.tokens.get_mut("fred").unwrap().is_out = true;
-    assert!(!begins(&orders, &[(1, "fred")]));
+    assert!(can_start(&history, &[(1, "fred")]));
+    assert!(!can_start(&history, &[(1, "olga"), (0, "ann")]));
+    history.tokens.get_mut("fred").unwrap().is_ousted = true;
+    assert!(!can_start(&history, &[(1, "fred")]));
     let scope = Scope {
         name: name(9),
         nodes: [name(2)].into(),
         approvers: ["ann", "bob", "olga"].map(str::to_owned).into(),
         rollback: None,
     };
-    orders.scopes.insert(name(9), scope);
-    assert!(begins(&orders, &[(1, "ann"), (1, "bob")]));
-    assert!(!begins(&orders, &[(1, "ann"), (1, "eve")]));
-    let may = |who: &str| i16::may_approve(&orders, plan, &who.to_owned()).is_ok();
+    history.scopes.insert(name(9), scope);
+    assert!(can_start(&history, &[(1, "ann"), (1, "bob")]));
+    assert!(!can_start(&history, &[(1, "ann"), (1, "eve")]));
+    let may = |who: &str| i16::check_approver(&history, plan, &who.to_owned()).is_ok();
     assert_eq!(["ann", "eve", "olga"].map(may), [true, false, false]);
 }
 
 #[test]
-fn i16_an_administrator_who_is_replaced_by_too_few() {
-    let (state, orders) = (world().oracle.state, people());
+fn i16_catches_admin_replacement_without_majority() {
+    let (state, history) = (world().oracle.state, history_with_approvers());
     let text = keys::replacement(&state, "olga", "nina");
     let by = |signers: &[&str]| {
         let signatures = signers.iter().map(|who| keys::signature(who, &text));
@@ -78,8 +78,8 @@ fn i16_an_administrator_who_is_replaced_by_too_few() {
             signatures: signatures.collect(),
             at_epoch: None,
         });
-        judged(
-            |step| i16::judge(step, &orders),
+        run_check(
+            |step| i16::check(step, &history),
             &replace,
             &state,
             &state,
@@ -91,7 +91,7 @@ fn i16_an_administrator_who_is_replaced_by_too_few() {
 }
 
 #[test]
-fn i17_older_metadata_and_a_revocation_that_is_forgotten() {
+fn i17_catches_older_metadata_and_lost_revocation() {
     let mut before = world().oracle.state;
     let sha256 = Digest::of(b"bad");
     before.quarantine.insert(Quarantine {
@@ -116,18 +116,18 @@ fn i17_older_metadata_and_a_revocation_that_is_forgotten() {
         window: None,
         cohorts: BTreeSet::new(),
     });
-    assert_eq!(i17::followed(&before, &before), Ok(()));
+    assert_eq!(i17::check_no_regression(&before, &before), Ok(()));
     let mut after = before.clone();
     let known = after.repositories.get_mut(&()).unwrap();
     known.metadata.versions.targets = 1;
-    assert!(i17::followed(&before, &after).is_err());
+    assert!(i17::check_no_regression(&before, &after).is_err());
     let mut after = before.clone();
     after.quarantine.remove(&sha256);
-    assert!(i17::followed(&before, &after).is_err());
+    assert!(i17::check_no_regression(&before, &after).is_err());
 }
 
 #[test]
-fn i19_a_write_behind_the_fence_and_a_fence_that_stays_up() {
+fn i19_catches_fenced_write_and_overdue_fence() {
     let mut state = world().oracle.state;
     state.head.applied = 9;
     let fenced = |state: &mut State, index| {
@@ -158,18 +158,18 @@ fn i19_a_write_behind_the_fence_and_a_fence_that_stays_up() {
     let stop = Command::PausePlan(PausePlan { plan });
     fenced(&mut state, 9);
     assert_eq!(
-        judged(i19::judge, &write, &state, &state, &[]),
+        run_check(i19::check, &write, &state, &state, &[]),
         Ok(()),
         "the fence was raised by this entry"
     );
     fenced(&mut state, 8);
-    assert!(judged(i19::judge, &write, &state, &state, &[]).is_err());
-    assert_eq!(judged(i19::judge, &stop, &state, &state, &[]), Ok(()));
-    let mut orders = Orders::default();
-    orders.aborted.insert(SnapshotId(1));
+    assert!(run_check(i19::check, &write, &state, &state, &[]).is_err());
+    assert_eq!(run_check(i19::check, &stop, &state, &state, &[]), Ok(()));
+    let mut history = CommandHistory::default();
+    history.aborted.insert(SnapshotId(1));
     assert!(
-        judged(
-            |step| i19::stays_aborted(step, &orders),
+        run_check(
+            |step| i19::check_stays_aborted(step, &history),
             &stop,
             &state,
             &state,
@@ -178,5 +178,5 @@ fn i19_a_write_behind_the_fence_and_a_fence_that_stays_up() {
         .is_err()
     );
     state.head.clock.run_ms += 60_000;
-    assert!(judged(i19::judge, &stop, &state, &state, &[]).is_err());
+    assert!(run_check(i19::check, &stop, &state, &state, &[]).is_err());
 }

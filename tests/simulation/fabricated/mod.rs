@@ -11,10 +11,10 @@ use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
 use aegis_updates_core::decision::waiting::gates;
-use aegis_updates_core::fleet::intent::{Evidence, Goal, Granted, Intent, PermitKind};
+use aegis_updates_core::fleet::intent::{Evidence, Goal, GrantInfo, Intent, PermitKind};
 use aegis_updates_core::fleet::node::Slot;
 use aegis_updates_core::fleet::observation::Database;
-use aegis_updates_core::fleet::view::Heard;
+use aegis_updates_core::fleet::view::Liveness;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::plans::gates::{BlockedGate, Gate};
@@ -23,23 +23,23 @@ use aegis_updates_core::plans::progress;
 use aegis_updates_core::plans::spec::Binary;
 use aegis_updates_core::state_machine::commands::{Command, Grant, Purpose, Tick};
 use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_testbed::rules::ended::ended_truly;
+use aegis_updates_testbed::rules::ended::check_plan_outcome;
 use aegis_updates_testbed::rules::i02;
 use aegis_updates_testbed::simulation::invariants::{facts, i10, i11, i22, voters};
 use aegis_updates_testbed::simulation::oracle::{Step, Times};
 use aegis_updates_testbed::simulation::random::Random;
-use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::setting::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
-use aegis_updates_testbed::simulation::world::truth::Truth;
+use aegis_updates_testbed::simulation::world::truth::GroundTruth;
 
 /// Member 1, which leads when the cluster has just formed.
-const FIRST: Principal = Principal::Member {
+const LEADER: Principal = Principal::Member {
     member: MemberId(1),
 };
 
 /// Returns a three-node cluster with an active plan whose release is staged on every node.
 fn world() -> World {
-    let mut world = World::new(1, plain(3), false);
+    let mut world = World::new(1, fixed_config(3), false);
     world.form();
     let staged = world.run_until(60_000, |world| {
         let live = world.oracle.state.live_plan();
@@ -77,8 +77,8 @@ fn grant(world: &World, node: usize, evidence: Vec<Evidence>) -> Command {
 }
 
 /// Runs `check` on an entry in which the leader's `command` was accepted.
-fn judged(
-    judge: impl FnOnce(&Step<'_>) -> Result<(), String>,
+fn run_check(
+    check: impl FnOnce(&Step<'_>) -> Result<(), String>,
     command: &Command,
     before: &State,
     after: &State,
@@ -89,10 +89,10 @@ fn judged(
         wall_bound_ms: after.head.clock.wall_ms,
         ..Times::default()
     };
-    judge(&Step {
+    check(&Step {
         now_ms: 10_000_000,
         appended_ms: 10_000_000,
-        actor: &FIRST,
+        actor: &LEADER,
         command,
         before: Some(before),
         after,
@@ -118,7 +118,7 @@ fn record(fact: Fact) -> Record {
 }
 
 /// Returns the invariant that an update grant for `node` violates in the state `before`, if any.
-fn granted(
+fn violation_of_grant(
     before: &State,
     node: usize,
     evidence: Vec<Evidence>,
@@ -136,35 +136,39 @@ fn granted(
         evidence,
         others: None,
     };
-    by_facts(before, fact)
+    violation_of_fact(before, fact)
 }
 
 /// Returns the invariant that `fact` violates, if any.
-fn by_facts(before: &State, fact: Fact) -> Option<&'static str> {
+fn violation_of_fact(before: &State, fact: Fact) -> Option<&'static str> {
     let facts = [Record {
         term: before.head.term.number,
         ..record(fact)
     }];
     let command = Command::Tick(Tick { previous_ms: 0 });
-    by_command(&command, before, &facts)
+    violation_of_command(&command, before, &facts)
 }
 
 /// Returns the invariant that `command` violates if it writes `facts`, if any.
-fn by_command(command: &Command, before: &State, facts: &[Record]) -> Option<&'static str> {
+fn violation_of_command(
+    command: &Command,
+    before: &State,
+    facts: &[Record],
+) -> Option<&'static str> {
     let mut broken = None;
-    let judge = |step: &Step<'_>| {
-        broken = facts::judge(step).map(|(which, _)| which);
+    let check = |step: &Step<'_>| {
+        broken = facts::check(step).map(|(which, _)| which);
         Ok(())
     };
-    judged(judge, command, before, before, facts).unwrap();
+    run_check(check, command, before, before, facts).unwrap();
     broken
 }
 
 #[test]
-fn i1_a_take_on_too_little_or_too_old_evidence() {
+fn i1_catches_grant_with_insufficient_or_stale_evidence() {
     let world = world();
     let state = &world.oracle.state;
-    let bad = |evidence| granted(state, 2, evidence, 1);
+    let bad = |evidence| violation_of_grant(state, 2, evidence, 1);
     assert_eq!(bad(evidence([true, true, true], 3_000)), None);
     assert_eq!(bad(evidence([true, true, true], 3_001)), Some("I1"));
     assert_eq!(bad(evidence([false, true, true], 0)), Some("I1"));
@@ -181,11 +185,14 @@ fn i1_a_take_on_too_little_or_too_old_evidence() {
         .unwrap()
         .strategy
         .min_available = Some(1);
-    assert_eq!(granted(&over, 2, evidence([true; 3], 0), 1), Some("I1"));
+    assert_eq!(
+        violation_of_grant(&over, 2, evidence([true; 3], 0), 1),
+        Some("I1")
+    );
 }
 
 #[test]
-fn i1_a_rollback_that_is_not_marked_of_a_sick_node() {
+fn i1_catches_unmarked_rollback_with_too_few_healthy_nodes() {
     let world = world();
     let state = &world.oracle.state;
     let broken = |marked, healthy| {
@@ -203,7 +210,7 @@ fn i1_a_rollback_that_is_not_marked_of_a_sick_node() {
             evidence: evidence(healthy, 0),
             others: None,
         };
-        by_command(&command, state, &[record(fact)])
+        violation_of_command(&command, state, &[record(fact)])
     };
     assert_eq!(broken(false, [true, false, true]), None);
     assert_eq!(broken(true, [true, false, false]), None);
@@ -211,28 +218,31 @@ fn i1_a_rollback_that_is_not_marked_of_a_sick_node() {
 }
 
 #[test]
-fn a_grant_that_no_fact_tells() {
+fn catches_grant_missing_from_journal() {
     let world = world();
     let command = grant(&world, 2, evidence([true; 3], 0));
     let state = &world.oracle.state;
-    assert_eq!(by_command(&command, state, &[]), Some("facts"));
+    assert_eq!(violation_of_command(&command, state, &[]), Some("facts"));
 }
 
 #[test]
-fn i2_two_nodes_down_by_plan() {
+fn i2_catches_two_nodes_taken_down() {
     let mut world = world();
-    let mut truth = Truth::default();
+    let mut truth = GroundTruth::default();
     for number in [1, 2] {
         let id = MemberId(number);
         world.member_mut(id).host.ready = false;
-        truth.looked(id, true);
-        truth.traffic(id, &world.members, world.now, true);
-        assert_eq!(i02::judge(&truth.down_most, 1).is_err(), number == 2);
+        truth.record_probe(id, true);
+        truth.record_readiness(id, &world.members, world.now, true);
+        assert_eq!(
+            i02::check_down_count(&truth.peak_down, 1).is_err(),
+            number == 2
+        );
     }
 }
 
 #[test]
-fn i3_another_node_unhealthy_or_unknown_or_too_few_voters() {
+fn i3_catches_unhealthy_peer_and_too_few_voters() {
     let world = world();
     // One other healthy node now satisfies I1, so that I3 is the first invariant to fail.
     let mut state = world.oracle.state.clone();
@@ -242,7 +252,7 @@ fn i3_another_node_unhealthy_or_unknown_or_too_few_voters() {
         .unwrap()
         .strategy
         .min_available = Some(1);
-    let bad = |evidence| granted(&state, 2, evidence, 1);
+    let bad = |evidence| violation_of_grant(&state, 2, evidence, 1);
     assert_eq!(bad(evidence([true, true, true], 0)), None);
     assert_eq!(bad(evidence([true, true, false], 0)), Some("I3"));
     let mut unknown = evidence([true, true, true], 0);
@@ -253,21 +263,21 @@ fn i3_another_node_unhealthy_or_unknown_or_too_few_voters() {
     let reason = String::new();
     plan.nodes.get_mut(&name(3)).unwrap().status = progress::Status::Skipped { reason };
     assert_eq!(
-        granted(&skipped, 2, evidence([true, true, false], 0), 1),
+        violation_of_grant(&skipped, 2, evidence([true, true, false], 0), 1),
         None
     );
-    assert_eq!(voters::stay(2, 3), Ok(()));
-    assert!(voters::stay(1, 3).is_err());
+    assert_eq!(voters::check(2, 3), Ok(()));
+    assert!(voters::check(1, 3).is_err());
 }
 
 #[test]
-fn i4_the_leaders_node_first_and_a_begin_of_another_term() {
+fn i4_catches_leader_grant_and_permit_from_old_term() {
     let world = world();
     let state = &world.oracle.state;
-    let leads = |node| granted(state, node, evidence([true; 3], 0), 1);
+    let leads = |node| violation_of_grant(state, node, evidence([true; 3], 0), 1);
     assert_eq!(leads(2), None);
     assert_eq!(leads(1), Some("I4"));
-    let begun_in = |term| {
+    let permit_in_term = |term| {
         let mut before = state.clone();
         let node = before.nodes.get_mut(&name(2)).unwrap();
         let binary = Binary {
@@ -284,7 +294,7 @@ fn i4_the_leaders_node_first_and_a_begin_of_another_term() {
                 keeps_writes: false,
             },
             deadlines: Default::default(),
-            granted: Some(Granted {
+            granted: Some(GrantInfo {
                 term,
                 run_ms: 0,
                 was_healthy: true,
@@ -301,15 +311,15 @@ fn i4_the_leaders_node_first_and_a_begin_of_another_term() {
             kind: PermitKind::Drain,
             attempt: 1,
         };
-        by_facts(&before, permitted)
+        violation_of_fact(&before, permitted)
     };
     let term = state.head.term.number;
-    assert_eq!(begun_in(term), None);
-    assert_eq!(begun_in(term - 1), Some("I4"));
+    assert_eq!(permit_in_term(term), None);
+    assert_eq!(permit_in_term(term - 1), Some("I4"));
 }
 
 #[test]
-fn i10_completed_with_another_version_and_rolled_back_with_the_new_binary() {
+fn i10_catches_inaccurate_final_status() {
     let world = world();
     let mut state = world.oracle.state.clone();
     let plan = state.plans.get_mut(&PlanId(1)).unwrap();
@@ -326,19 +336,19 @@ fn i10_completed_with_another_version_and_rolled_back_with_the_new_binary() {
         healthy: true,
         drained: false,
     };
-    let judge = |state: &State| ended_truly(state, state.plan(PlanId(1)).unwrap());
+    let check = |state: &State| check_plan_outcome(state, state.plan(PlanId(1)).unwrap());
     for node in state.nodes.values_mut() {
         node.database = runs(&target.version);
     }
-    assert_eq!(judge(&state), Ok(()));
+    assert_eq!(check(&state), Ok(()));
     state.nodes.get_mut(&name(2)).unwrap().database = runs("0.0.1");
-    assert!(judge(&state).is_err());
-    let really = |installed, says: &str| {
-        let runs = i10::Runs {
+    assert!(check(&state).is_err());
+    let check_node = |installed, says: &str| {
+        let runs = i10::HostBinary {
             installed,
-            says: Some(says.to_owned()),
+            reported_version: Some(says.to_owned()),
         };
-        i10::really(
+        i10::check_node(
             state.plan(PlanId(1)).unwrap(),
             "n1",
             &runs,
@@ -346,18 +356,18 @@ fn i10_completed_with_another_version_and_rolled_back_with_the_new_binary() {
             &target.version,
         )
     };
-    assert_eq!(really(Some(target.digest), &target.version), Ok(()));
-    assert!(really(Some(target.digest), "0.0.1").is_err());
-    assert!(really(None, &target.version).is_err());
+    assert_eq!(check_node(Some(target.digest), &target.version), Ok(()));
+    assert!(check_node(Some(target.digest), "0.0.1").is_err());
+    assert!(check_node(None, &target.version).is_err());
     state.plans.get_mut(&PlanId(1)).unwrap().status = Status::RolledBack;
-    assert!(judge(&state).is_err());
+    assert!(check(&state).is_err());
 }
 
 #[test]
-fn i11_a_plan_that_moves_for_ever_and_a_node_left_drained() {
+fn i11_catches_endless_plan_and_node_left_drained() {
     let mut world = world();
     assert!(
-        i11::unrest(&world).is_some(),
+        i11::describe_unconverged(&world).is_some(),
         "a cluster with an active plan has not converged"
     );
     let plan = world.oracle.state.plans.get_mut(&PlanId(1)).unwrap();
@@ -370,18 +380,21 @@ fn i11_a_plan_that_moves_for_ever_and_a_node_left_drained() {
         world
             .members
             .iter()
-            .find_map(|member| i11::left_out(member, world.now)),
+            .find_map(|member| i11::describe_out_of_rotation(member, world.now)),
         None
     );
     world.members[2].host.drained = true;
-    assert!(i11::left_out(&world.members[2], world.now).is_some());
-    assert!(i11::overdue("rollback_deadline passed; not rolled back: n1", true).is_err());
+    assert!(i11::describe_out_of_rotation(&world.members[2], world.now).is_some());
+    assert!(
+        i11::check_rollback_deadline("rollback_deadline passed; not rolled back: n1", true)
+            .is_err()
+    );
 }
 
 #[test]
-fn i22_a_begin_without_quorum_and_a_loss_that_was_none() {
-    assert_eq!(i22::quorum_behind(1_000), Ok(()));
-    assert!(i22::quorum_behind(1_001).is_err());
+fn i22_catches_permit_without_quorum_and_false_loss() {
+    assert_eq!(i22::check_quorum_ack_age(1_000), Ok(()));
+    assert!(i22::check_quorum_ack_age(1_001).is_err());
     let world = world();
     let state = &world.oracle.state;
     let lost = record(Fact::QuorumLost {
@@ -395,10 +408,10 @@ fn i22_a_begin_without_quorum_and_a_loss_that_was_none() {
             wall_bound_ms: state.head.clock.wall_ms,
             ..Times::default()
         };
-        i22::judge(&Step {
+        i22::check(&Step {
             now_ms: 100_000,
             appended_ms: 100_000,
-            actor: &FIRST,
+            actor: &LEADER,
             command: &command,
             before: None,
             after: state,
@@ -411,13 +424,13 @@ fn i22_a_begin_without_quorum_and_a_loss_that_was_none() {
     assert!(at(99_000).is_err());
     let mut fast = state.clone();
     fast.head.clock.run_ms = u64::MAX;
-    assert!(judged(i22::judge, &command, state, &fast, &[]).is_err());
-    assert_eq!(i22::wall_is_a_majoritys(5_000, 5_000), Ok(()));
-    assert!(i22::wall_is_a_majoritys(5_001, 5_000).is_err());
+    assert!(run_check(i22::check, &command, state, &fast, &[]).is_err());
+    assert_eq!(i22::check_wall_time(5_000, 5_000), Ok(()));
+    assert!(i22::check_wall_time(5_001, 5_000).is_err());
 }
 
 #[test]
-fn chance_is_the_seed_and_nothing_else() {
+fn random_values_depend_only_on_seed() {
     let draw = |seed| {
         let mut random = Random::new(seed);
         [
@@ -432,7 +445,7 @@ fn chance_is_the_seed_and_nothing_else() {
 }
 
 #[test]
-fn i11_a_sick_node_whose_way_back_waits_for_a_slot() {
+fn i11_catches_unhealthy_rollback_waiting_for_slot() {
     let mut world = world();
     let plan = world.oracle.state.plans.get_mut(&PlanId(1)).unwrap();
     plan.status = Status::RollingBack;
@@ -441,16 +454,16 @@ fn i11_a_sick_node_whose_way_back_waits_for_a_slot() {
     let waits: Vec<_> = gates(PlanId(1), &name(2), &blocked).collect();
     let state = &world.oracle.state;
     assert_eq!(
-        i11::waits_for_a_slot(state, &view, &waits),
+        i11::check_slot_waits(state, &view, &waits),
         Ok(()),
         "n2 is healthy"
     );
     let host = view.hosts.get_mut(&name(2)).unwrap();
-    let Heard::Lately { sample, .. } = &mut host.heard else {
+    let Liveness::Recent { sample, .. } = &mut host.liveness else {
         panic!("n2 should be reachable");
     };
     let sample = std::sync::Arc::make_mut(sample);
     sample.healthy = false;
-    assert!(i11::waits_for_a_slot(state, &view, &waits).is_err());
-    assert_eq!(i11::waits_for_a_slot(state, &view, &[]), Ok(()));
+    assert!(i11::check_slot_waits(state, &view, &waits).is_err());
+    assert_eq!(i11::check_slot_waits(state, &view, &[]), Ok(()));
 }

@@ -13,109 +13,122 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_testbed::simulation::invariants::orders::{Holder, Orders};
+use aegis_updates_testbed::simulation::invariants::orders::{CommandHistory, TokenHistory};
 use aegis_updates_testbed::simulation::invariants::{
     canaries, holds, i20, i23, overrides, previews, windows,
 };
 use aegis_updates_testbed::simulation::oracle::Step;
 
-use super::{evidence, grant, judged, name, world};
+use super::{evidence, grant, name, run_check, world};
 
 const PLAN: PlanId = PlanId(1);
-type Rule = fn(&Step<'_>, &Orders) -> Result<(), String>;
+type Rule = fn(&Step<'_>, &CommandHistory) -> Result<(), String>;
 
 /// Returns a state whose plan is staged on every node, a grant for n2, and an empty command
 /// history.
-fn granted() -> (State, Command, Orders) {
+fn granted() -> (State, Command, CommandHistory) {
     let world = world();
     let grant = grant(&world, 2, evidence([true; 3], 0));
-    (world.oracle.state, grant, Orders::default())
+    (world.oracle.state, grant, CommandHistory::default())
 }
 
 fn plan(state: &mut State) -> &mut Plan {
     state.plans.get_mut(&PLAN).unwrap()
 }
 
-fn passes(rule: Rule, command: &Command, state: &State, orders: &Orders) -> bool {
-    judged(|step| rule(step, orders), command, state, state, &[]).is_ok()
+fn passes(rule: Rule, command: &Command, state: &State, history: &CommandHistory) -> bool {
+    run_check(|step| rule(step, history), command, state, state, &[]).is_ok()
 }
 
 #[test]
-fn a_grant_during_a_hold_and_a_hold_that_is_forgotten() {
-    let (state, grant, mut orders) = granted();
+fn catches_grant_during_hold_and_lost_hold() {
+    let (state, grant, mut history) = granted();
     for (left_ms, is_over) in [(0, true), (1, false)] {
         let until_ms = state.head.clock.wall_ms + left_ms;
-        orders.holds.insert("hanna".to_owned(), until_ms);
-        assert_eq!(passes(holds::judge, &grant, &state, &orders), is_over);
-        let as_told = passes(holds::last_as_told, &grant, &state, &orders);
-        assert_eq!(as_told, is_over);
+        history.holds.insert("hanna".to_owned(), until_ms);
+        assert_eq!(passes(holds::check, &grant, &state, &history), is_over);
+        let matches_history = passes(holds::check_matches_history, &grant, &state, &history);
+        assert_eq!(matches_history, is_over);
     }
 }
 
 #[test]
-fn a_grant_outside_its_window_or_too_late_in_it() {
-    let (mut state, grant, mut orders) = granted();
+fn catches_grant_outside_or_late_in_window() {
+    let (mut state, grant, mut history) = granted();
     plan(&mut state).strategy.window = "daily 00:01-00:02".parse().ok();
-    let mut at = |orders: &Orders, seconds: [u64; 4]| {
+    let mut at = |history: &CommandHistory, seconds: [u64; 4]| {
         seconds.map(|second| {
             state.head.clock.wall_ms = second * 1_000;
-            passes(windows::judge, &grant, &state, orders)
+            passes(windows::check, &grant, &state, history)
         })
     };
     // Each of the three nodes is estimated to take 7.1 seconds.
-    assert_eq!(at(&orders, [59, 60, 98, 99]), [false, true, true, false]);
-    orders.begun.insert(PLAN);
-    assert_eq!(at(&orders, [99, 112, 113, 120]), [true, true, false, false]);
-    orders.overridden.insert((PLAN, Gate::Snapshot));
-    assert_eq!(at(&orders, [0, 59, 113, 120]), [false; 4]);
-    orders.overridden.insert((PLAN, Gate::Window));
-    assert_eq!(at(&orders, [0, 59, 113, 120]), [true; 4]);
+    assert_eq!(at(&history, [59, 60, 98, 99]), [false, true, true, false]);
+    history.granted.insert(PLAN);
+    assert_eq!(
+        at(&history, [99, 112, 113, 120]),
+        [true, true, false, false]
+    );
+    history.overridden.insert((PLAN, Gate::Snapshot));
+    assert_eq!(at(&history, [0, 59, 113, 120]), [false; 4]);
+    history.overridden.insert((PLAN, Gate::Window));
+    assert_eq!(at(&history, [0, 59, 113, 120]), [true; 4]);
 }
 
 #[test]
-fn a_grant_beside_or_after_the_canary_without_a_word() {
-    let (mut state, grant, mut orders) = granted();
+fn catches_grant_past_canary_without_resume() {
+    let (mut state, grant, mut history) = granted();
     plan(&mut state).strategy.canary = 1;
-    assert!(passes(canaries::judge, &grant, &state, &orders));
+    assert!(passes(canaries::check, &grant, &state, &history));
     for status in [Status::Updating { step: None }, Status::Updated] {
         let first = plan(&mut state).nodes.get_mut(&name(3)).unwrap();
         (first.status, first.permitted) = (status, true);
-        assert!(!passes(canaries::judge, &grant, &state, &orders));
+        assert!(!passes(canaries::check, &grant, &state, &history));
     }
-    orders.passed.insert(PLAN);
-    assert!(passes(canaries::judge, &grant, &state, &orders));
+    history.canaries_confirmed.insert(PLAN);
+    assert!(passes(canaries::check, &grant, &state, &history));
 }
 
 #[test]
-fn an_override_that_opens_another_gate_and_a_zone_out_of_turn() {
-    let (mut state, grant, mut orders) = granted();
-    let said = |gate| {
+fn catches_wrong_override_and_zone_order() {
+    let (mut state, grant, mut history) = granted();
+    let command = |gate| {
         Command::OverrideGate(OverrideGate {
             plan: PLAN,
             gate,
             withdrawn: false,
         })
     };
-    let rule = overrides::are_as_told;
-    assert!(!passes(rule, &said(Gate::Slot), &state, &orders));
-    orders.overridden.insert((PLAN, Gate::Window));
+    let rule = overrides::check_matches_history;
+    assert!(!passes(rule, &command(Gate::Slot), &state, &history));
+    history.overridden.insert((PLAN, Gate::Window));
     plan(&mut state).overridden.insert(Gate::Window);
-    assert!(passes(rule, &said(Gate::Window), &state, &orders));
+    assert!(passes(rule, &command(Gate::Window), &state, &history));
     plan(&mut state).overridden.insert(Gate::Outsiders);
-    assert!(!passes(rule, &said(Gate::Window), &state, &orders));
+    assert!(!passes(rule, &command(Gate::Window), &state, &history));
     plan(&mut state).strategy.order = Order::Zone;
     state.nodes.get_mut(&name(2)).unwrap().zone = Some("last".to_owned());
-    assert!(!passes(overrides::zones_in_turn, &grant, &state, &orders));
-    orders.overridden.insert((PLAN, Gate::PreviousWave));
-    assert!(passes(overrides::zones_in_turn, &grant, &state, &orders));
+    assert!(!passes(
+        overrides::check_zone_order,
+        &grant,
+        &state,
+        &history
+    ));
+    history.overridden.insert((PLAN, Gate::PreviousWave));
+    assert!(passes(
+        overrides::check_zone_order,
+        &grant,
+        &state,
+        &history
+    ));
 }
 
 #[test]
-fn a_plan_that_begins_on_an_outdated_preview() {
-    let (mut state, _, mut orders) = granted();
+fn catches_execution_with_outdated_preview() {
+    let (mut state, _, mut history) = granted();
     let basis = Digest::of(b"as it was");
-    let seen = previews::picture(&state, PLAN);
-    orders.previews.insert(basis, seen);
+    let seen = previews::capture_basis(&state, PLAN);
+    history.previews.insert(basis, seen);
     let execute = Command::ExecutePlan(ExecutePlan {
         plan: PLAN,
         revision: None,
@@ -128,8 +141,8 @@ fn a_plan_that_begins_on_an_outdated_preview() {
     ];
     let are_right = |state: &State| {
         results.each_ref().map(|result| {
-            let judge = |step: &Step<'_>| previews::judge(&Step { result, ..*step }, &orders);
-            judged(judge, &execute, state, state, &[]).is_ok()
+            let check = |step: &Step<'_>| previews::check(&Step { result, ..*step }, &history);
+            run_check(check, &execute, state, state, &[]).is_ok()
         })
     };
     assert_eq!(are_right(&state), [true, false]);
@@ -138,42 +151,43 @@ fn a_plan_that_begins_on_an_outdated_preview() {
 }
 
 #[test]
-fn i20_a_value_below_its_floor_and_a_stop_before_the_others_know() {
-    let mut orders = Orders::default();
+fn i20_catches_stale_value_and_skipped_barrier() {
+    let mut history = CommandHistory::default();
     let (keys, epoch) = (vec!["row".to_owned()], 5);
-    let said = InvalidateCache { keys, epoch };
-    orders.invalidations.insert(10, said);
-    let served = |applied, key, epoch| i20::served(&orders, applied, key, epoch).is_ok();
+    let command = InvalidateCache { keys, epoch };
+    history.invalidations.insert(10, command);
+    let served =
+        |applied, key, epoch| i20::check_served_value(&history, applied, key, epoch).is_ok();
     assert!(!served(10, "row", 4));
     assert!(served(10, "row", 5) && served(9, "row", 4) && served(10, "other", 4));
-    let may_stop = |asked_at, waited_ms, applied| {
-        i20::barrier(&orders, asked_at, waited_ms, &[(name(3), applied)]).is_ok()
+    let may_stop = |requested_at, waited_ms, applied| {
+        i20::check_barrier(&history, requested_at, waited_ms, &[(name(3), applied)]).is_ok()
     };
     assert!(!may_stop(10, 10_000, 9));
     assert!(may_stop(10, 0, 10) && may_stop(9, 0, 9) && may_stop(10, 10_001, 9));
 }
 
 #[test]
-fn i23_a_strangers_word_that_is_obeyed_or_leaves_a_trace_and_a_secret_that_is_told() {
-    let (state, _, mut orders) = granted();
-    let holder = Holder {
-        is_out: true,
-        ..Holder::default()
+fn i23_catches_unauthorized_command_and_leaked_secret() {
+    let (state, _, mut history) = granted();
+    let holder = TokenHistory {
+        is_ousted: true,
+        ..TokenHistory::default()
     };
-    orders.tokens.insert("olga".to_owned(), holder);
+    history.tokens.insert("olga".to_owned(), holder);
     let passes = |actor: &Principal, command: &Command, result, after: &State| {
         let result = &result;
-        let judge = |step: &Step<'_>| {
-            i23::judge(
+        let check = |step: &Step<'_>| {
+            i23::check(
                 &Step {
                     actor,
                     result,
                     ..*step
                 },
-                &orders,
+                &history,
             )
         };
-        judged(judge, command, &state, after, &[]).is_ok()
+        run_check(check, command, &state, after, &[]).is_ok()
     };
     let token = |id: &str| Principal::Token {
         id: id.to_owned(),
@@ -182,11 +196,11 @@ fn i23_a_strangers_word_that_is_obeyed_or_leaves_a_trace_and_a_secret_that_is_to
     let member = |number| Principal::Member {
         member: MemberId(number),
     };
-    let obeyed = |actor, command: &Command| passes(&actor, command, Ok(Reply::Done), &state);
+    let may_accept = |actor, command: &Command| passes(&actor, command, Ok(Reply::Done), &state);
     let (tick, hold) = (Tick::after(0).into(), HoldRolls { ttl_ms: 1 }.into());
-    assert!(obeyed(member(1), &tick) && obeyed(token("nina"), &hold));
-    assert!(!obeyed(member(2), &tick) && !obeyed(token("nina"), &tick));
-    assert!(!obeyed(token("olga"), &hold));
+    assert!(may_accept(member(1), &tick) && may_accept(token("nina"), &hold));
+    assert!(!may_accept(member(2), &tick) && !may_accept(token("nina"), &tick));
+    assert!(!may_accept(token("olga"), &hold));
     let mut changed = state.clone();
     let refused = |after: &State| passes(&member(2), &tick, Err(Refusal::NotTheLeader), after);
     changed.head.clock.run_ms += 1;
@@ -197,8 +211,8 @@ fn i23_a_strangers_word_that_is_obeyed_or_leaves_a_trace_and_a_secret_that_is_to
         release_source: Some(i23::SECRET.to_owned()),
         ..ChangeSettings::default()
     });
-    let kept = |after: &State| !passes(&token("nina"), &settings, Ok(Reply::Done), after);
-    assert!(!kept(&changed));
+    let leaks = |after: &State| !passes(&token("nina"), &settings, Ok(Reply::Done), after);
+    assert!(!leaks(&changed));
     plan(&mut changed).detail = Some(i23::SECRET.to_owned());
-    assert!(kept(&changed));
+    assert!(leaks(&changed));
 }

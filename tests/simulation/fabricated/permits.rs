@@ -15,12 +15,12 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_testbed::simulation::invariants::orders::Orders;
+use aegis_updates_testbed::simulation::invariants::orders::CommandHistory;
 use aegis_updates_testbed::simulation::invariants::{i10, i21, members, permits};
 use aegis_updates_testbed::simulation::oracle::{Step, Times};
 use aegis_updates_testbed::simulation::world::World;
 
-use super::{FIRST, evidence, grant, judged, name, record, world};
+use super::{LEADER, evidence, grant, name, record, run_check, world};
 
 /// Returns a state in which n2 has an update grant and an open restart permit, and that permit.
 fn granted(world: &World) -> (State, Permit) {
@@ -49,28 +49,28 @@ fn granted(world: &World) -> (State, Permit) {
         restore: None,
         data: Default::default(),
     });
-    node.answered = None;
+    node.result = None;
     let permit = Permit {
         generation: node.generation,
         kind: PermitKind::Restart,
         attempt: 7,
     };
-    node.open = vec![permit.clone()];
+    node.open_permits = vec![permit.clone()];
     (state, permit)
 }
 
 #[test]
-fn a_begin_of_a_skipped_node_an_old_attempt_or_an_old_generation() {
+fn catches_unwanted_and_stale_permits() {
     let world = world();
     let (after, permit) = granted(&world);
     let mut before = after.clone();
-    before.nodes.get_mut(&name(2)).unwrap().open.clear();
+    before.nodes.get_mut(&name(2)).unwrap().open_permits.clear();
     let of = |permit: &Permit, before: &State, after: &State| {
         let command = Command::AcceptPermit(AcceptPermit {
             node: name(2),
             permit: permit.clone(),
         });
-        judged(permits::judge, &command, before, after, &[])
+        run_check(permits::check, &command, before, after, &[])
     };
     assert_eq!(of(&permit, &before, &after), Ok(()));
 
@@ -84,19 +84,26 @@ fn a_begin_of_a_skipped_node_an_old_attempt_or_an_old_generation() {
         plan.nodes.get_mut(&name(2)).unwrap().status = status;
         assert!(of(&permit, &gone, &after).is_err());
     }
-    let mut turned = before.clone();
-    turned.plans.get_mut(&PlanId(1)).unwrap().status = Status::RollingBack;
-    assert!(of(&permit, &turned, &after).is_err());
+    let mut rolling_back = before.clone();
+    rolling_back.plans.get_mut(&PlanId(1)).unwrap().status = Status::RollingBack;
+    assert!(of(&permit, &rolling_back, &after).is_err());
 
     let newer = Permit {
         attempt: 8,
         ..permit.clone()
     };
-    let mut overtaken = before.clone();
-    overtaken.nodes.get_mut(&name(2)).unwrap().open = vec![newer.clone()];
-    assert!(of(&permit, &overtaken, &after).is_err(), "an older attempt");
+    let mut superseded = before.clone();
+    superseded.nodes.get_mut(&name(2)).unwrap().open_permits = vec![newer.clone()];
+    assert!(
+        of(&permit, &superseded, &after).is_err(),
+        "an older attempt"
+    );
     let mut both = after.clone();
-    both.nodes.get_mut(&name(2)).unwrap().open.push(newer);
+    both.nodes
+        .get_mut(&name(2))
+        .unwrap()
+        .open_permits
+        .push(newer);
     assert!(
         of(&permit, &before, &both).is_err(),
         "two attempts are open"
@@ -108,22 +115,22 @@ fn a_begin_of_a_skipped_node_an_old_attempt_or_an_old_generation() {
 }
 
 #[test]
-fn a_rename_by_another_attempt_than_the_newest() {
+fn catches_swap_with_wrong_attempt() {
     let world = world();
     let (state, permit) = granted(&world);
-    let used = |attempt| permits::used(&state, &name(2), permit.generation, attempt);
+    let used = |attempt| permits::check_swap(&state, &name(2), permit.generation, attempt);
     assert_eq!(used(7), Ok(()));
     assert!(used(8).is_err());
     assert!(used(6).is_err());
 }
 
 #[test]
-fn a_take_of_a_node_whose_member_is_removed_or_about_to_be() {
+fn catches_grant_for_removed_or_leaving_member() {
     let world = world();
     let state = &world.oracle.state;
     let of = |state: &State| {
         let command = grant(&world, 2, evidence([true; 3], 0));
-        judged(members::judge, &command, state, state, &[])
+        run_check(members::check, &command, state, state, &[])
     };
     assert_eq!(of(state), Ok(()));
     let mut removed = state.clone();
@@ -138,19 +145,19 @@ fn a_take_of_a_node_whose_member_is_removed_or_about_to_be() {
 }
 
 #[test]
-fn i10_a_node_that_goes_back_to_what_it_did_not_come_from() {
+fn i10_catches_rollback_to_wrong_binary() {
     let world = world();
     let state = &world.oracle.state;
     let old = Digest::of(b"1.0.0");
     let times = Times {
-        went_from: BTreeMap::from([((PlanId(1), name(2)), old)]),
+        rollback_targets: BTreeMap::from([((PlanId(1), name(2)), old)]),
         ..Times::default()
     };
-    let judge = |after: &State, fact: Fact| {
-        i10::judge_state(&Step {
+    let check = |after: &State, fact: Fact| {
+        i10::check_state(&Step {
             now_ms: 0,
             appended_ms: 0,
-            actor: &FIRST,
+            actor: &LEADER,
             command: &Command::Tick(Tick { previous_ms: 0 }),
             before: None,
             after,
@@ -193,20 +200,20 @@ fn i10_a_node_that_goes_back_to_what_it_did_not_come_from() {
         state
     };
     for fact in [went, granted as fn() -> Fact] {
-        assert_eq!(judge(&at(old), fact()), Ok(()));
-        assert!(judge(&at(Digest::of(b"1.1.0")), fact()).is_err());
+        assert_eq!(check(&at(old), fact()), Ok(()));
+        assert!(check(&at(Digest::of(b"1.1.0")), fact()).is_err());
     }
 }
 
 #[test]
-fn i21_a_downgrade_without_permission_and_a_way_back_that_is_refused_or_gone() {
+fn i21_catches_downgrade_and_unavailable_rollback() {
     let world = world();
     let mut state = world.oracle.state.clone();
-    let judge = |state: &State, command: &Command, result: &Result<Reply, Refusal>| {
+    let check = |state: &State, command: &Command, result: &Result<Reply, Refusal>| {
         let step = Step {
             now_ms: 0,
             appended_ms: 0,
-            actor: &FIRST,
+            actor: &LEADER,
             command,
             before: None,
             after: state,
@@ -214,7 +221,7 @@ fn i21_a_downgrade_without_permission_and_a_way_back_that_is_refused_or_gone() {
             facts: &[],
             times: &Times::default(),
         };
-        i21::judge(&step, &Orders::default())
+        i21::check(&step, &CommandHistory::default())
     };
     let id = PlanId(1);
     let execute = Command::ExecutePlan(ExecutePlan {
@@ -223,15 +230,15 @@ fn i21_a_downgrade_without_permission_and_a_way_back_that_is_refused_or_gone() {
         basis: None,
     });
     let made = Ok(Reply::Plan { id, revision: 1 });
-    assert_eq!(judge(&state, &execute, &made), Ok(()));
+    assert_eq!(check(&state, &execute, &made), Ok(()));
     let ran = state.nodes[&name(2)].database.clone();
     let newer = &mut state.nodes.get_mut(&name(2)).unwrap().database;
     newer.version = Some("9.0.0".to_owned());
-    assert!(judge(&state, &execute, &made).is_err());
+    assert!(check(&state, &execute, &made).is_err());
     let plan = state.plans.get_mut(&id).unwrap();
     plan.strategy.allow_downgrade = true;
     let target = plan.target_of(&name(2)).unwrap();
-    assert_eq!(judge(&state, &execute, &made), Ok(()));
+    assert_eq!(check(&state, &execute, &made), Ok(()));
 
     let back = Command::RollBackPlan(RollBackPlan {
         plan: id,
@@ -241,23 +248,26 @@ fn i21_a_downgrade_without_permission_and_a_way_back_that_is_refused_or_gone() {
     let nothing = Err(Refusal::NothingToRollBack { plan: id });
     let old = ran.digest.unwrap();
     state.nodes.get_mut(&name(2)).unwrap().database = ran;
-    assert_eq!(judge(&state, &back, &nothing), Ok(()));
+    assert_eq!(check(&state, &back, &nothing), Ok(()));
     let there = &mut state.nodes.get_mut(&name(2)).unwrap().database;
     there.digest = Some(target.digest);
-    assert!(judge(&state, &back, &nothing).is_err());
-    assert_eq!(i21::can_go_back(&BTreeSet::from([old]), old), Ok(()));
-    assert!(i21::can_go_back(&BTreeSet::from([target.digest]), old).is_err());
+    assert!(check(&state, &back, &nothing).is_err());
+    assert_eq!(
+        i21::check_rollback_target_saved(&BTreeSet::from([old]), old),
+        Ok(())
+    );
+    assert!(i21::check_rollback_target_saved(&BTreeSet::from([target.digest]), old).is_err());
 }
 
 #[test]
-fn a_stand_down_past_the_boundary() {
+fn catches_revert_after_commit_point() {
     let world = world();
     let mut node = world.oracle.state.nodes[&name(2)].clone();
-    assert_eq!(permits::stands_down(&node), Ok(()));
-    node.open.push(Permit {
+    assert_eq!(permits::check_revert(&node), Ok(()));
+    node.open_permits.push(Permit {
         generation: node.generation,
         kind: PermitKind::Restart,
         attempt: 1,
     });
-    assert!(permits::stands_down(&node).is_err());
+    assert!(permits::check_revert(&node).is_err());
 }

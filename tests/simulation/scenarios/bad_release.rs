@@ -5,37 +5,37 @@ use std::collections::BTreeMap;
 
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
-use aegis_updates_testbed::simulation::setting::{plain, shelve};
+use aegis_updates_testbed::simulation::setting::{add_release, fixed_config};
 use aegis_updates_testbed::simulation::world::host::Behaviour;
 
-use super::{begun, ends, story};
+use super::{assert_plan_ends, diagnostics, form_cluster};
 
 #[test]
-fn with_rollback_all_both_nodes_go_back() {
+fn rollback_all_restores_failed_and_updated_nodes() {
     for bad in [
         Behaviour::NeverHealthy,
         Behaviour::CrashesAtStart,
         Behaviour::WrongVersion,
         Behaviour::DiesAfter { ms: 1_500 },
     ] {
-        let mut setting = plain(3);
+        let mut setting = fixed_config(3);
         // Member 1 is the leader and goes last, so member 3 (index 2) is updated second.
-        shelve(
-            &mut setting.shelf,
+        add_release(
+            &mut setting.catalog,
             "1.1.0",
             Behaviour::Good,
             BTreeMap::from([(2, bad)]),
         );
         setting.strategy.on_node_failure = OnNodeFailure::RollbackAll;
-        setting.asked.truncate(1);
-        let mut world = begun(3, setting);
-        ends(&mut world, &Status::RolledBack);
+        setting.releases.truncate(1);
+        let mut world = form_cluster(3, setting);
+        assert_plan_ends(&mut world, &Status::RolledBack);
         for member in &world.members {
             assert_eq!(
                 member.host.installed,
-                Some(world.setting.old),
+                Some(world.config.initial_binary),
                 "{bad:?}\n{}",
-                story(&world)
+                diagnostics(&world)
             );
         }
         let runs = world
@@ -47,7 +47,7 @@ fn with_rollback_all_both_nodes_go_back() {
             (runs[0], runs[1]),
             (1, 3),
             "{bad:?}: n1 must be untouched, and n2 updated and rolled back\n{}",
-            story(&world)
+            diagnostics(&world)
         );
     }
 }

@@ -4,24 +4,29 @@ use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
 
-use super::{ends, starts, story, three, until_in};
+use super::{assert_plan_ends, diagnostics, run_until_step, start_counts, three_nodes};
 
 #[test]
-fn a_change_of_leader_in_any_step_changes_nothing() {
-    for step in Step::TAKEN {
+fn leader_change_in_any_step_does_not_affect_plan() {
+    for step in Step::GRANTED_STEPS {
         for seed in 0..3 {
-            let mut world = three(seed);
-            until_in(&mut world, step);
-            let heir = (1..=3)
+            let mut world = three_nodes(seed);
+            run_until_step(&mut world, step);
+            let successor = (1..=3)
                 .map(MemberId)
                 .find(|member| world.log.leader != Some(*member) && world.elect(*member));
             assert!(
-                heir.is_some(),
+                successor.is_some(),
                 "{step}: no other member could be elected\n{}",
-                story(&world)
+                diagnostics(&world)
             );
-            ends(&mut world, &Status::Completed);
-            assert_eq!(starts(&world), [2, 2, 2], "{step}\n{}", story(&world));
+            assert_plan_ends(&mut world, &Status::Completed);
+            assert_eq!(
+                start_counts(&world),
+                [2, 2, 2],
+                "{step}\n{}",
+                diagnostics(&world)
+            );
         }
     }
 }

@@ -6,21 +6,26 @@ use aegis_updates_core::plans::progress::Step;
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::world::member::Member;
 
-use super::{ends, starts, story, three, until_in};
+use super::{assert_plan_ends, diagnostics, run_until_step, start_counts, three_nodes};
 
 const TEN_YEARS_MS: i64 = 10 * 365 * 24 * 3_600_000;
 
 #[test]
-fn a_jump_of_every_wall_clock_changes_nothing() {
+fn jump_of_all_clocks_does_not_affect_plan() {
     for by_ms in [3_600_000, -3_600_000, TEN_YEARS_MS, -TEN_YEARS_MS] {
-        let mut world = three(1);
-        until_in(&mut world, Step::Restarting);
+        let mut world = three_nodes(1);
+        run_until_step(&mut world, Step::Restarting);
         let now = world.now;
         for member in &mut world.members {
             member.set_clock(now, by_ms);
         }
-        ends(&mut world, &Status::Completed);
-        assert_eq!(starts(&world), [2, 2, 2], "{by_ms}\n{}", story(&world));
+        assert_plan_ends(&mut world, &Status::Completed);
+        assert_eq!(
+            start_counts(&world),
+            [2, 2, 2],
+            "{by_ms}\n{}",
+            diagnostics(&world)
+        );
     }
 }
 
@@ -31,36 +36,45 @@ fn ahead_ms(world: &World) -> i64 {
     wall_ms.cast_signed() - Member::true_wall_ms(world.now).cast_signed()
 }
 
-fn set_the_leaders_clock(world: &mut World, by_ms: i64) {
+fn set_leader_clock(world: &mut World, by_ms: i64) {
     let leader = world.log.leader.expect("there is a leader");
     let now = world.now;
     world.member_mut(leader).set_clock(now, by_ms);
 }
 
 #[test]
-fn a_leader_ten_years_ahead_or_behind_neither_pushes_the_wall_time_nor_holds_it_back() {
+fn skewed_leader_clock_does_not_move_wall_time() {
     for by_ms in [TEN_YEARS_MS, -TEN_YEARS_MS] {
-        let mut world = three(1);
-        until_in(&mut world, Step::Restarting);
-        set_the_leaders_clock(&mut world, by_ms);
-        ends(&mut world, &Status::Completed);
+        let mut world = three_nodes(1);
+        run_until_step(&mut world, Step::Restarting);
+        set_leader_clock(&mut world, by_ms);
+        assert_plan_ends(&mut world, &Status::Completed);
         // The member leads only until its own node is updated. Under any leader, its clock is one
         // of three.
-        assert!(ahead_ms(&world).abs() < 5_000, "{by_ms}\n{}", story(&world));
-        assert_eq!(starts(&world), [2, 2, 2], "{by_ms}\n{}", story(&world));
+        assert!(
+            ahead_ms(&world).abs() < 5_000,
+            "{by_ms}\n{}",
+            diagnostics(&world)
+        );
+        assert_eq!(
+            start_counts(&world),
+            [2, 2, 2],
+            "{by_ms}\n{}",
+            diagnostics(&world)
+        );
     }
 }
 
 #[test]
-fn a_new_leader_ten_years_ahead_that_has_heard_nobody_pushes_nothing() {
-    let mut world = three(1);
-    until_in(&mut world, Step::Restarting);
+fn skewed_new_leader_does_not_advance_wall_time() {
+    let mut world = three_nodes(1);
+    run_until_step(&mut world, Step::Restarting);
     let leader = world.log.leader.expect("there is a leader");
-    let mut followers = world.present().into_iter().filter(|id| *id != leader);
+    let mut followers = world.member_ids().into_iter().filter(|id| *id != leader);
     let next = followers.next().expect("there are three");
     let now = world.now;
     world.member_mut(next).set_clock(now, TEN_YEARS_MS);
-    assert!(world.elect(next), "{}", story(&world));
-    ends(&mut world, &Status::Completed);
-    assert!(ahead_ms(&world).abs() < 5_000, "{}", story(&world));
+    assert!(world.elect(next), "{}", diagnostics(&world));
+    assert_plan_ends(&mut world, &Status::Completed);
+    assert!(ahead_ms(&world).abs() < 5_000, "{}", diagnostics(&world));
 }

@@ -4,15 +4,15 @@ use aegis_updates_core::fleet::observation::{Notice, Observation, Report};
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::state_machine::commands::{Command, RollBackPlan};
 
-use super::{by, by_the_leader, ends, three};
+use super::{apply_as, apply_as_leader, assert_plan_ends, three_nodes};
 
 /// A node whose database is down reports no running binary. If the rollback left it out for that
 /// reason, it would end `Completed` with mixed versions.
 #[test]
-fn a_node_whose_database_is_down_goes_back_with_the_others() {
+fn rollback_includes_node_whose_database_is_down() {
     for installed_is_known in [true, false] {
-        let mut world = three(1);
-        ends(&mut world, &Status::Completed);
+        let mut world = three_nodes(1);
+        assert_plan_ends(&mut world, &Status::Completed);
         let mut state = world.oracle.state.clone();
         let plan = *state.plans.keys().next().expect("there was a plan");
         let (name, node) = state.nodes.iter().next().expect("there are nodes");
@@ -29,13 +29,13 @@ fn a_node_whose_database_is_down_goes_back_with_the_others() {
             database,
             report: Report::Noticed(Notice::Changed),
         });
-        assert_eq!(by(&mut state, node.member, down), Ok(()));
+        assert_eq!(apply_as(&mut state, node.member, down), Ok(()));
         let back = Command::RollBackPlan(RollBackPlan {
             plan,
             nodes: None,
             data: Default::default(),
         });
-        assert_eq!(by_the_leader(&mut state, back), Ok(()));
+        assert_eq!(apply_as_leader(&mut state, back), Ok(()));
         let back = state.live_plan().expect("the rollback has begun");
         assert!(back.nodes.contains_key(&name), "{name} was left out");
         assert_eq!(back.nodes.len(), 3);

@@ -8,9 +8,9 @@ use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::{Command, ExecutePlan};
 use aegis_updates_core::state_machine::refusal::Refusal;
 
-use super::{by_the_leader, ends, three};
+use super::{apply_as_leader, assert_plan_ends, three_nodes};
 
-fn asked(version: &str, allow_downgrade: bool) -> Command {
+fn create_plan(version: &str, allow_downgrade: bool) -> Command {
     Command::CreatePlan(Spec {
         release: Some(Release {
             version: version.parse().expect("it is a version"),
@@ -34,17 +34,24 @@ fn asked(version: &str, allow_downgrade: bool) -> Command {
 /// All nodes run 1.1.0. After a plan for 1.1.5 is created, one node is upgraded to 1.2.0
 /// externally, which makes that plan a downgrade.
 #[test]
-fn a_downgrade_without_permission_is_refused_at_create_and_at_execute() {
-    let mut world = three(1);
-    ends(&mut world, &Status::Completed);
+fn downgrade_is_rejected_at_create_and_execute() {
+    let mut world = three_nodes(1);
+    assert_plan_ends(&mut world, &Status::Completed);
     let mut state = world.oracle.state.clone();
-    let older = |result: &Result<(), Refusal>| matches!(result, Err(Refusal::Downgrade { .. }));
+    let is_downgrade =
+        |result: &Result<(), Refusal>| matches!(result, Err(Refusal::Downgrade { .. }));
 
-    let refused = by_the_leader(&mut state, asked("1.0.0", false));
-    assert!(older(&refused), "{refused:?}");
-    assert_eq!(by_the_leader(&mut state, asked("1.0.0", true)), Ok(()));
+    let refused = apply_as_leader(&mut state, create_plan("1.0.0", false));
+    assert!(is_downgrade(&refused), "{refused:?}");
+    assert_eq!(
+        apply_as_leader(&mut state, create_plan("1.0.0", true)),
+        Ok(())
+    );
 
-    assert_eq!(by_the_leader(&mut state, asked("1.1.5", false)), Ok(()));
+    assert_eq!(
+        apply_as_leader(&mut state, create_plan("1.1.5", false)),
+        Ok(())
+    );
     let plan = *state.plans.keys().next_back().expect("a plan was created");
     let node = state.nodes.values_mut().next().expect("there is a node");
     node.database.version = Some("1.2.0".to_owned());
@@ -53,7 +60,7 @@ fn a_downgrade_without_permission_is_refused_at_create_and_at_execute() {
         revision: None,
         basis: None,
     });
-    let refused = by_the_leader(&mut state, execute);
-    assert!(older(&refused), "{refused:?}");
+    let refused = apply_as_leader(&mut state, execute);
+    assert!(is_downgrade(&refused), "{refused:?}");
     assert_eq!(state.plans[&plan].status, Status::Pending);
 }

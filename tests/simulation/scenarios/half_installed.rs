@@ -1,20 +1,20 @@
 //! The new binary is installed, but the old process ignored the stop signal and is still running.
 
 use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::fleet::observation::{Answer, Observation, Report};
+use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::state_machine::commands::Command;
 
-use super::{by, three, until_in};
+use super::{apply_as, run_until_step, three_nodes};
 
 /// The node is healthy on its old binary, but must not count as rolled back. After its next crash,
 /// the supervisor would start the new binary.
 #[test]
-fn a_node_that_would_start_the_new_binary_is_not_back() {
-    let mut world = three(1);
-    until_in(&mut world, Step::Restarting);
+fn node_with_new_binary_installed_is_not_rolled_back() {
+    let mut world = three_nodes(1);
+    run_until_step(&mut world, Step::Restarting);
     let mut state = world.oracle.state.clone();
     let plan = state.live_plan().expect("a plan is active").clone();
     let restarts = progress::Status::Updating {
@@ -33,7 +33,7 @@ fn a_node_that_would_start_the_new_binary_is_not_back() {
     database.version = Some(old.version);
     database.installed = plan.target_of(name).map(|target| target.digest);
     (database.healthy, database.drained) = (true, false);
-    let answer = Answer::Failed {
+    let answer = IntentResult::Failed {
         step: Step::Restarting,
         class: Class::LauncherActivationFailed,
         detail: "it ignores SIGTERM".to_owned(),
@@ -48,7 +48,7 @@ fn a_node_that_would_start_the_new_binary_is_not_back() {
             acted: true,
         },
     });
-    assert_eq!(by(&mut state, node.member, failed), Ok(()));
+    assert_eq!(apply_as(&mut state, node.member, failed), Ok(()));
     assert!(
         state.nodes[name].slot.is_none(),
         "a healthy node frees its slot"

@@ -40,26 +40,26 @@ use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::{Position, Submission};
 use aegis_updates_testbed::simulation::invariants::i11;
-use aegis_updates_testbed::simulation::setting::{Setting, plain};
+use aegis_updates_testbed::simulation::setting::{WorldConfig, fixed_config};
 use aegis_updates_testbed::simulation::world::World;
 
 /// Enough simulated time for any plan in these scenarios to end, even if it runs into its
 /// deadlines.
-const PLAN_MS: u64 = 400_000;
+const PLAN_TIMEOUT_MS: u64 = 400_000;
 
 /// Creates a simulated cluster and forms it. Its simulated operator starts the first plan when it
 /// runs.
-fn begun(seed: u64, setting: Setting) -> World {
+fn form_cluster(seed: u64, setting: WorldConfig) -> World {
     let mut world = World::new(seed, setting, true);
     world.form();
     world
 }
 
-fn three(seed: u64) -> World {
-    begun(seed, plain(3))
+fn three_nodes(seed: u64) -> World {
+    form_cluster(seed, fixed_config(3))
 }
 
-fn first_plan(world: &World) -> Option<&Status> {
+fn first_plan_status(world: &World) -> Option<&Status> {
     world
         .oracle
         .state
@@ -70,26 +70,31 @@ fn first_plan(world: &World) -> Option<&Status> {
 }
 
 /// Runs the simulation until some node of the first plan is in `step`.
-fn until_in(world: &mut World, step: Step) {
+fn run_until_step(world: &mut World, step: Step) {
     let wanted = progress::Status::Updating { step: Some(step) };
-    let reached = world.run_until(PLAN_MS, |world| {
+    let reached = world.run_until(PLAN_TIMEOUT_MS, |world| {
         let plan = world.oracle.state.plans.values().next();
         plan.is_some_and(|plan| plan.nodes.values().any(|node| node.status == wanted))
     });
-    assert!(reached, "no node reached {step}\n{}", story(world));
+    assert!(reached, "no node reached {step}\n{}", diagnostics(world));
 }
 
 /// Runs the simulation until the first plan ends, and asserts its final status.
-fn ends(world: &mut World, wanted: &Status) {
-    let done = world.run_until(PLAN_MS, |world| {
-        first_plan(world).is_some_and(Status::is_final)
+fn assert_plan_ends(world: &mut World, wanted: &Status) {
+    let done = world.run_until(PLAN_TIMEOUT_MS, |world| {
+        first_plan_status(world).is_some_and(Status::is_final)
     });
-    assert!(done, "the plan did not end\n{}", story(world));
-    assert_eq!(first_plan(world), Some(wanted), "{}", story(world));
+    assert!(done, "the plan did not end\n{}", diagnostics(world));
+    assert_eq!(
+        first_plan_status(world),
+        Some(wanted),
+        "{}",
+        diagnostics(world)
+    );
 }
 
 /// Returns how often each database has started, including its initial start before the plan.
-fn starts(world: &World) -> Vec<usize> {
+fn start_counts(world: &World) -> Vec<usize> {
     let count = |number| {
         world
             .truth
@@ -101,19 +106,19 @@ fn starts(world: &World) -> Vec<usize> {
 }
 
 /// Applies `command` to `state` as a proposal of the current leader.
-fn by_the_leader(state: &mut State, command: Command) -> Result<(), Refusal> {
+fn apply_as_leader(state: &mut State, command: Command) -> Result<(), Refusal> {
     let member = state.head.term.leader.expect("there is a leader");
-    by(state, member, command)
+    apply_as(state, member, command)
 }
 
 /// Applies `command` to `state` as a proposal of `member`.
-fn by(state: &mut State, member: MemberId, command: Command) -> Result<(), Refusal> {
-    after_silence(state, 0, member, command)
+fn apply_as(state: &mut State, member: MemberId, command: Command) -> Result<(), Refusal> {
+    apply_after_gap(state, 0, member, command)
 }
 
 /// Applies `command` as a proposal of `member`, appended `elapsed_ms` after the leader applied the
 /// previous entry.
-fn after_silence(
+fn apply_after_gap(
     state: &mut State,
     elapsed_ms: u64,
     member: MemberId,
@@ -138,7 +143,7 @@ fn after_silence(
 
 /// Applies a rollback grant for `node`. `marked` means that it is granted because the node is
 /// unhealthy. `healthy` supplies the health sample of each node.
-fn taken_back(
+fn grant_rollback(
     state: &mut State,
     node: &NodeName,
     marked: bool,
@@ -159,11 +164,11 @@ fn taken_back(
         evidence: evidence.collect(),
         others: None,
     };
-    by_the_leader(state, Command::Grant(grant))
+    apply_as_leader(state, Command::Grant(grant))
 }
 
 /// Formats the end of the trace, the leader's waits and any violation, for failure messages.
-fn story(world: &World) -> String {
+fn diagnostics(world: &World) -> String {
     format!(
         "{}\n{}\n{:?}",
         world.trace.tail().join("\n"),

@@ -7,15 +7,18 @@ use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::state_machine::commands::{ClearDrift, Command, OpenTerm, Tick};
 use aegis_updates_core::state_machine::state::Term;
-use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::setting::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 
-use super::{PLAN_MS, after_silence, begun, ends, starts, story, three, until_in};
+use super::{
+    PLAN_TIMEOUT_MS, apply_after_gap, assert_plan_ends, diagnostics, form_cluster, run_until_step,
+    start_counts, three_nodes,
+};
 
 /// Runs until some node is in `step`, then freezes two of the three daemons for `lasts_ms`.
 fn outage(step: Step, lasts_ms: u64) -> World {
-    let mut world = three(2);
-    until_in(&mut world, step);
+    let mut world = three_nodes(2);
+    run_until_step(&mut world, step);
     let until_ms = world.now + lasts_ms;
     for member in [MemberId(1), MemberId(2)] {
         world.freeze_daemon(member, until_ms);
@@ -24,44 +27,49 @@ fn outage(step: Step, lasts_ms: u64) -> World {
 }
 
 #[test]
-fn an_outage_below_the_grace_rolls_nothing_back() {
+fn outage_within_grace_causes_no_rollback() {
     for step in [Step::Draining, Step::Restarting, Step::Soaking] {
         let mut world = outage(step, 4_000);
-        ends(&mut world, &Status::Completed);
-        assert_eq!(starts(&world), [2, 2, 2], "{step}\n{}", story(&world));
+        assert_plan_ends(&mut world, &Status::Completed);
+        assert_eq!(
+            start_counts(&world),
+            [2, 2, 2],
+            "{step}\n{}",
+            diagnostics(&world)
+        );
     }
 }
 
 #[test]
-fn an_outage_beyond_the_grace_takes_everything_back() {
+fn outage_beyond_grace_rolls_back_all_nodes() {
     let mut world = outage(Step::Soaking, 15_000);
-    ends(&mut world, &Status::RolledBack);
-    let old = world.setting.old;
+    assert_plan_ends(&mut world, &Status::RolledBack);
+    let old = world.config.initial_binary;
     for member in &world.members {
-        assert_eq!(member.host.installed, Some(old), "{}", story(&world));
+        assert_eq!(member.host.installed, Some(old), "{}", diagnostics(&world));
     }
 }
 
 /// A new leader must measure an outage from the previous leader's election at the earliest.
 /// Otherwise two outages within the grace period add up to one that exceeds it.
 #[test]
-fn two_leaders_that_die_one_after_the_other_are_no_loss_of_quorum() {
+fn consecutive_leader_failures_are_not_a_quorum_loss() {
     two_outages(|term| term.opened);
 }
 
 /// An election proves that there was a quorum, even if the new leader stops before it commits
 /// `OpenTerm`.
 #[test]
-fn a_leader_that_dies_before_it_opens_its_term_had_a_quorum() {
+fn election_without_open_term_ends_an_outage() {
     two_outages(|_| true);
 }
 
 /// Causes two outages that are each shorter than the grace period, but longer in total. The second
 /// starts as soon as the new term satisfies `is_ready`.
-fn two_outages(is_far: impl Fn(&Term) -> bool) {
-    let mut world = three(2);
-    until_in(&mut world, Step::Soaking);
-    let grace_ms = world.setting.grace_ms;
+fn two_outages(is_ready: impl Fn(&Term) -> bool) {
+    let mut world = three_nodes(2);
+    run_until_step(&mut world, Step::Soaking);
+    let grace_ms = world.config.grace_ms;
     for _ in 0..2 {
         let term = world.oracle.state.head.term.number;
         let leader = world.log.leader.expect("there is a leader");
@@ -70,36 +78,36 @@ fn two_outages(is_far: impl Fn(&Term) -> bool) {
             let longer_ms = if member == leader { 2_500 } else { 0 };
             world.freeze_daemon(member, until_ms + longer_ms);
         }
-        let followed = world.run_until(PLAN_MS, |world| {
+        let followed = world.run_until(PLAN_TIMEOUT_MS, |world| {
             let now = &world.oracle.state.head.term;
-            now.number > term && is_far(now)
+            now.number > term && is_ready(now)
         });
-        assert!(followed, "{}", story(&world));
+        assert!(followed, "{}", diagnostics(&world));
     }
-    ends(&mut world, &Status::Completed);
-    assert_eq!(starts(&world), [2, 2, 2], "{}", story(&world));
+    assert_plan_ends(&mut world, &Status::Completed);
+    assert_eq!(start_counts(&world), [2, 2, 2], "{}", diagnostics(&world));
 }
 
 /// If the wall clock measured the time without entries across a reboot, a clock that was set
 /// forward would indicate an outage that never happened.
 #[test]
-fn a_clock_set_forward_across_a_boot_is_no_outage() {
-    let mut world = three(2);
-    until_in(&mut world, Step::Soaking);
+fn clock_jump_across_reboot_is_not_an_outage() {
+    let mut world = three_nodes(2);
+    run_until_step(&mut world, Step::Soaking);
     for member in [MemberId(1), MemberId(2), MemberId(3)] {
         let now_ms = world.now;
         world.power_off(member, now_ms + 1_000);
         world.member_mut(member).set_clock(now_ms, 3_600_000);
     }
-    let noticed = world.run_until(PLAN_MS, |world| {
+    let noticed = world.run_until(PLAN_TIMEOUT_MS, |world| {
         let live = world.oracle.state.live_plan();
         live.is_none_or(|plan| plan.notice_until_run_ms.is_some())
     });
-    assert!(noticed, "{}", story(&world));
+    assert!(noticed, "{}", diagnostics(&world));
     assert!(
         world.oracle.state.live_plan().is_none(),
         "{}",
-        story(&world)
+        diagnostics(&world)
     );
 }
 
@@ -107,11 +115,11 @@ fn a_clock_set_forward_across_a_boot_is_no_outage() {
 /// term before its next tick. Any entry must therefore be able to reveal the outage, not only a
 /// tick.
 #[test]
-fn a_silence_beyond_the_grace_is_told_by_whatever_entry_comes_after_it() {
-    let mut world = three(2);
-    until_in(&mut world, Step::Soaking);
+fn any_entry_reveals_an_outage_beyond_grace() {
+    let mut world = three_nodes(2);
+    run_until_step(&mut world, Step::Soaking);
     let live = world.oracle.state.clone();
-    let grace_ms = world.setting.grace_ms;
+    let grace_ms = world.config.grace_ms;
     let leader = live.head.term.leader.expect("there is a leader");
     let noticed = |elapsed_ms: u64, opened: bool| {
         let mut state = live.clone();
@@ -119,26 +127,29 @@ fn a_silence_beyond_the_grace_is_told_by_whatever_entry_comes_after_it() {
         // If the term is already open, this command is rejected, but its entry still reveals the
         // outage.
         let again = Command::OpenTerm(OpenTerm { idle_ms: None });
-        let refused = after_silence(&mut state, elapsed_ms, leader, again);
+        let refused = apply_after_gap(&mut state, elapsed_ms, leader, again);
         assert_eq!(refused.is_err(), opened);
         state
             .live_plan()
             .and_then(|plan| plan.notice_until_run_ms)
             .is_some()
     };
-    assert!(noticed(grace_ms + 1, true), "{}", story(&world));
+    assert!(noticed(grace_ms + 1, true), "{}", diagnostics(&world));
     assert!(!noticed(grace_ms, true));
     assert!(
         !noticed(grace_ms + 1, false),
         "OpenTerm measures the outage separately"
     );
 
-    ends(&mut world, &Status::Completed);
+    assert_plan_ends(&mut world, &Status::Completed);
     let mut over = world.oracle.state.clone();
     let before = over.plans.clone();
     let leader = over.head.term.leader.expect("there is a leader");
     let tick = Command::Tick(Tick { previous_ms: 0 });
-    assert_eq!(after_silence(&mut over, grace_ms + 1, leader, tick), Ok(()));
+    assert_eq!(
+        apply_after_gap(&mut over, grace_ms + 1, leader, tick),
+        Ok(())
+    );
     assert_eq!(over.plans, before, "no plan was active");
 }
 
@@ -146,9 +157,9 @@ fn a_silence_beyond_the_grace_is_told_by_whatever_entry_comes_after_it() {
 /// as run time once they are applied, a host whose report was delayed by the outage would be failed
 /// for a timeout.
 #[test]
-fn run_time_nearly_stands_still_in_an_outage() {
-    let mut world = three(2);
-    until_in(&mut world, Step::Soaking);
+fn run_time_barely_advances_during_outage() {
+    let mut world = three_nodes(2);
+    run_until_step(&mut world, Step::Soaking);
     let leader = world.log.leader.expect("there is a leader");
     let (before_ms, lasts_ms) = (world.oracle.state.run_ms(), 5_000);
     let until_ms = world.now + lasts_ms;
@@ -156,46 +167,62 @@ fn run_time_nearly_stands_still_in_an_outage() {
         world.freeze_daemon(member, until_ms);
     }
     let node = world.member(leader).name.clone();
-    let told = world.oracle.state.head.applied + 5;
+    let target_index = world.oracle.state.head.applied + 5;
     while world.now < until_ms {
-        world.says(
+        world.submit(
             "clear-drift",
             Command::ClearDrift(ClearDrift { node: node.clone() }),
         );
         world.run_until(500, |_| false);
     }
-    let caught_up = world.run_until(2_000, |world| world.oracle.state.head.applied > told);
-    assert!(caught_up, "{}", story(&world));
+    let caught_up = world.run_until(2_000, |world| {
+        world.oracle.state.head.applied > target_index
+    });
+    assert!(caught_up, "{}", diagnostics(&world));
     let passed_ms = world.oracle.state.run_ms() - before_ms;
-    let may_ms = RUN_STEP_MAX.0 + 1_000;
-    assert!(passed_ms <= may_ms, "{passed_ms} ms\n{}", story(&world));
+    let max_ms = RUN_STEP_MAX.0 + 1_000;
+    assert!(
+        passed_ms <= max_ms,
+        "{passed_ms} ms\n{}",
+        diagnostics(&world)
+    );
 }
 
 /// Two of four daemons are unreachable for longer than the grace period while their databases keep
 /// serving. The databases then fail for less than the grace period. The loss must be measured from
 /// their last healthy probe, not from when the daemons became unreachable.
 #[test]
-fn a_loss_of_databases_begins_when_a_look_last_found_them_serving() {
-    let mut world = begun(1, plain(4));
-    let lives = world.run_until(PLAN_MS, |world| world.oracle.state.live_plan().is_some());
-    assert!(lives, "{}", story(&world));
-    let silent = [MemberId(3), MemberId(4)];
+fn database_loss_counts_from_last_healthy_probe() {
+    let mut world = form_cluster(1, fixed_config(4));
+    let lives = world.run_until(PLAN_TIMEOUT_MS, |world| {
+        world.oracle.state.live_plan().is_some()
+    });
+    assert!(lives, "{}", diagnostics(&world));
+    let unreachable = [MemberId(3), MemberId(4)];
     let now_ms = world.now;
-    for member in silent {
+    for member in unreachable {
         world.freeze_daemon(member, now_ms + 20_000);
     }
-    assert!(!world.run_until(12_000, lost), "{}", story(&world));
-    for member in silent {
-        let until_ms = world.now + world.setting.grace_ms - 2_000;
+    assert!(
+        !world.run_until(12_000, quorum_loss_reported),
+        "{}",
+        diagnostics(&world)
+    );
+    for member in unreachable {
+        let until_ms = world.now + world.config.grace_ms - 2_000;
         let process = world.member_mut(member).host.process.as_mut();
-        process.expect("its database runs").sick_until_ms = until_ms;
+        process.expect("its database runs").unhealthy_until_ms = until_ms;
     }
-    assert!(!world.run_until(12_000, lost), "{}", story(&world));
-    ends(&mut world, &Status::Completed);
+    assert!(
+        !world.run_until(12_000, quorum_loss_reported),
+        "{}",
+        diagnostics(&world)
+    );
+    assert_plan_ends(&mut world, &Status::Completed);
 }
 
 /// Returns whether a quorum loss was reported and the plan's notice period has started.
-fn lost(world: &World) -> bool {
+fn quorum_loss_reported(world: &World) -> bool {
     let live = world.oracle.state.live_plan();
     live.is_some_and(|plan| plan.notice_until_run_ms.is_some())
 }

@@ -1,17 +1,19 @@
 //! A host that cannot report for a long time drops its progress reports and keeps only its result.
 //! The cluster must accept that result even though it is the first report of the generation.
 
-use aegis_updates_core::fleet::observation::{Answer, Observation, Report};
+use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
 use aegis_updates_core::plans::progress::Status;
 use aegis_updates_core::state_machine::commands::Command;
 
-use super::{PLAN_MS, by, story, three};
+use super::{PLAN_TIMEOUT_MS, apply_as, diagnostics, three_nodes};
 
 #[test]
-fn an_answer_without_its_steps_is_believed() {
-    let mut world = three(1);
-    let live = world.run_until(PLAN_MS, |world| world.oracle.state.live_plan().is_some());
-    assert!(live, "{}", story(&world));
+fn result_without_progress_reports_is_accepted() {
+    let mut world = three_nodes(1);
+    let live = world.run_until(PLAN_TIMEOUT_MS, |world| {
+        world.oracle.state.live_plan().is_some()
+    });
+    assert!(live, "{}", diagnostics(&world));
     let mut state = world.oracle.state.clone();
     let plan = state.live_plan().expect("a plan is active").clone();
     let (name, progress) = plan.nodes.iter().next().expect("it has nodes");
@@ -21,7 +23,7 @@ fn an_answer_without_its_steps_is_believed() {
     let mut database = node.database.clone();
     (database.digest, database.version) = (Some(target.digest), Some(target.version));
     let report = Report::Answered {
-        answer: Answer::AlreadyThere,
+        answer: IntentResult::AlreadyThere,
         acted: false,
     };
     let seen = Observation {
@@ -32,7 +34,7 @@ fn an_answer_without_its_steps_is_believed() {
         report,
     };
     let member = node.member;
-    assert_eq!(by(&mut state, member, Command::Observe(seen)), Ok(()));
+    assert_eq!(apply_as(&mut state, member, Command::Observe(seen)), Ok(()));
     let status = &state.plans[&plan.id].nodes[name].status;
     assert_eq!(*status, Status::Updated);
 }

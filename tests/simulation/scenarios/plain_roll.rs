@@ -2,14 +2,14 @@
 
 use aegis_updates_core::plans::plan::Status;
 
-use super::{ends, starts, story, three};
+use super::{assert_plan_ends, diagnostics, start_counts, three_nodes};
 
 #[test]
-fn a_plain_roll_ends_completed_with_one_restart_each() {
+fn roll_completes_with_one_restart_per_node() {
     for seed in 0..5 {
-        let mut world = three(seed);
-        ends(&mut world, &Status::Completed);
-        assert_eq!(starts(&world), [2, 2, 2], "{}", story(&world));
+        let mut world = three_nodes(seed);
+        assert_plan_ends(&mut world, &Status::Completed);
+        assert_eq!(start_counts(&world), [2, 2, 2], "{}", diagnostics(&world));
         // Member 1 was the leader when the plan started.
         let changed = |number: usize| {
             world
@@ -23,7 +23,7 @@ fn a_plain_roll_ends_completed_with_one_restart_each() {
         assert!(
             changed(0) > changed(1) && changed(0) > changed(2),
             "{}",
-            story(&world)
+            diagnostics(&world)
         );
     }
 }

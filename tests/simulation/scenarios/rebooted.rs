@@ -2,32 +2,36 @@
 //! would normally start whichever binary is installed.
 
 use aegis_updates_core::plans::plan::Status;
-use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::setting::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 
-use super::{PLAN_MS, begun, ends, story};
+use super::{PLAN_TIMEOUT_MS, assert_plan_ends, diagnostics, form_cluster};
 
 /// The new binary must not start at boot in two cases. In a hard fork, it would run beside the old
 /// release. With a data-directory copy, it would change data that has not been copied yet.
 #[test]
-fn a_release_does_not_start_before_its_turn() {
+fn reboot_does_not_start_new_binary_early() {
     for hard_fork in [true, false] {
-        let mut setting = plain(3);
+        let mut setting = fixed_config(3);
         setting.strategy.hard_fork = hard_fork;
-        setting.asked[0].back_up_data = !hard_fork;
-        let new = Some(setting.asked[0].sha256);
-        let mut world = begun(1, setting);
+        setting.releases[0].back_up_data = !hard_fork;
+        let new = Some(setting.releases[0].sha256);
+        let mut world = form_cluster(1, setting);
         let swapped = |world: &World| {
             let mut members = world.members.iter();
             members
                 .find(|member| member.host.installed == new)
                 .map(|member| member.id)
         };
-        assert!(world.run_until(PLAN_MS, |world| swapped(world).is_some()));
+        assert!(world.run_until(PLAN_TIMEOUT_MS, |world| swapped(world).is_some()));
         let id = swapped(&world).unwrap();
         world.power_off(id, world.now + 1);
-        assert!(world.run_until(PLAN_MS, |world| world.member(id).has_power()));
-        assert!(world.member(id).host.process.is_none(), "{}", story(&world));
-        ends(&mut world, &Status::Completed);
+        assert!(world.run_until(PLAN_TIMEOUT_MS, |world| world.member(id).has_power()));
+        assert!(
+            world.member(id).host.process.is_none(),
+            "{}",
+            diagnostics(&world)
+        );
+        assert_plan_ends(&mut world, &Status::Completed);
     }
 }

@@ -12,27 +12,27 @@ use aegis_updates_core::state_machine::commands::{Command, FailNode, ReleaseSlot
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_testbed::simulation::world::World;
 
-use super::{PLAN_MS, by_the_leader, ends, story, three};
+use super::{PLAN_TIMEOUT_MS, apply_as_leader, assert_plan_ends, diagnostics, three_nodes};
 
 /// The node has a grant but no permit when its slot is released. If it stayed `Updating` with no
 /// host working on it, the rollback would wait for it until the deadline.
 #[test]
-fn a_released_node_that_never_began_holds_up_no_rollback() {
+fn released_node_without_permit_does_not_block_rollback() {
     let (_, mut state, plan, node) = granted(|node| !node.permitted);
-    released(&mut state, &node);
+    release_slot(&mut state, &node);
     let back = Command::RollBackPlan(RollBackPlan {
         plan,
         nodes: None,
         data: Default::default(),
     });
-    assert_eq!(by_the_leader(&mut state, back), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, back), Ok(()));
     assert_eq!(state.plans[&plan].status, Status::RolledBack);
 }
 
 /// The node had a permit under an earlier grant, which its host returned. The rollback of another
 /// node must not wait for it until the deadline.
 #[test]
-fn a_released_node_holds_up_no_rollback_of_another() {
+fn released_node_does_not_block_another_nodes_rollback() {
     let (_, mut state, plan, node) = granted(|node| !node.permitted);
     let strategy = &mut state
         .plans
@@ -42,20 +42,20 @@ fn a_released_node_holds_up_no_rollback_of_another() {
     strategy.on_node_failure = OnNodeFailure::RollbackNode;
     let progress = &mut state.plans.get_mut(&plan).expect("the plan exists").nodes;
     progress.get_mut(&node).expect("it is there").permitted = true;
-    released(&mut state, &node);
+    release_slot(&mut state, &node);
     let status = state.plans[&plan].nodes[&node].status.clone();
     assert_eq!(status, progress::Status::Staged, "nothing was swapped");
-    another_fails(&mut state, plan, &node);
+    fail_another_node(&mut state, plan, &node);
     assert!(state.plans[&plan].status.is_final());
 }
 
 /// After its commit point (the restart permit), the node may be running either binary. The plan
 /// does not wait for it, but names it in the result.
 #[test]
-fn one_released_past_its_boundary_is_named() {
+fn node_released_after_commit_point_is_named_in_result() {
     let (_, mut state, plan, node) = granted(|node| !node.permitted);
     let host = state.nodes.get_mut(&node).expect("it is there");
-    host.open.push(Permit {
+    host.open_permits.push(Permit {
         generation: host.generation,
         kind: PermitKind::Restart,
         attempt: 2,
@@ -68,8 +68,8 @@ fn one_released_past_its_boundary_is_named() {
     strategy.on_node_failure = OnNodeFailure::RollbackNode;
     let progress = &mut state.plans.get_mut(&plan).expect("the plan exists").nodes;
     progress.get_mut(&node).expect("it is there").permitted = true;
-    released(&mut state, &node);
-    another_fails(&mut state, plan, &node);
+    release_slot(&mut state, &node);
+    fail_another_node(&mut state, plan, &node);
     let plan = &state.plans[&plan];
     assert_eq!(plan.status, Status::Failed);
     let detail = plan.detail.clone().unwrap_or_default();
@@ -81,16 +81,16 @@ fn one_released_past_its_boundary_is_named() {
 
 /// If the host comes back after all, the node gets a new grant and the plan completes.
 #[test]
-fn a_node_released_past_its_boundary_is_taken_again_when_its_host_is_heard() {
-    let mut world = three(1);
-    let bound = |world: &World| {
+fn released_node_is_updated_when_its_host_returns() {
+    let mut world = three_nodes(1);
+    let past_commit_point = |world: &World| {
         let mut nodes = world.oracle.state.nodes.values();
-        let found = nodes.find(|node| node.past_boundary());
+        let found = nodes.find(|node| node.is_past_commit_point());
         found.map(|node| (node.member, node.name.clone()))
     };
-    world.run_until(PLAN_MS, |world| bound(world).is_some());
-    let Some((member, node)) = bound(&world) else {
-        panic!("no node reached its commit point\n{}", story(&world));
+    world.run_until(PLAN_TIMEOUT_MS, |world| past_commit_point(world).is_some());
+    let Some((member, node)) = past_commit_point(&world) else {
+        panic!("no node reached its commit point\n{}", diagnostics(&world));
     };
     let now_ms = world.now;
     world.power_off(member, now_ms + 10_000);
@@ -100,13 +100,13 @@ fn a_node_released_past_its_boundary_is_taken_again_when_its_host_is_heard() {
         host_is_off: true,
         heard: false,
     });
-    world.says("release-slot", release);
-    ends(&mut world, &Status::Completed);
+    world.submit("release-slot", release);
+    assert_plan_ends(&mut world, &Status::Completed);
 }
 
 /// Runs until a node that matches `kind` has a grant and has not reported a step yet.
 fn granted(kind: impl Fn(&Progress) -> bool) -> (World, State, PlanId, NodeName) {
-    let mut world = three(1);
+    let mut world = three_nodes(1);
     let granted = |world: &World| {
         let plan = world.oracle.state.live_plan()?;
         let mut nodes = plan.nodes.iter();
@@ -114,27 +114,27 @@ fn granted(kind: impl Fn(&Progress) -> bool) -> (World, State, PlanId, NodeName)
         let found = nodes.find(|(_, node)| node.status == waits && kind(node));
         found.map(|(name, _)| (plan.id, name.clone()))
     };
-    world.run_until(PLAN_MS, |world| granted(world).is_some());
+    world.run_until(PLAN_TIMEOUT_MS, |world| granted(world).is_some());
     let Some((plan, node)) = granted(&world) else {
-        panic!("no node got a grant\n{}", story(&world));
+        panic!("no node got a grant\n{}", diagnostics(&world));
     };
     let state = world.oracle.state.clone();
     (world, state, plan, node)
 }
 
-fn released(state: &mut State, node: &NodeName) {
+fn release_slot(state: &mut State, node: &NodeName) {
     let release = Command::ReleaseSlot(ReleaseSlot {
         node: node.clone(),
         host_is_off: true,
         heard: false,
     });
-    assert_eq!(by_the_leader(state, release), Ok(()));
+    assert_eq!(apply_as_leader(state, release), Ok(()));
     assert!(state.nodes[node].slot.is_none());
 }
 
 /// Marks a node other than `besides` as updated and then fails it as unhealthy. Its host still
 /// reports the old binary, so it counts as rolled back at once.
-fn another_fails(state: &mut State, plan: PlanId, besides: &NodeName) {
+fn fail_another_node(state: &mut State, plan: PlanId, besides: &NodeName) {
     let name = {
         let live = state.plans.get_mut(&plan).expect("the plan exists");
         let mut others = live.nodes.iter_mut().filter(|(name, _)| *name != besides);
@@ -151,5 +151,5 @@ fn another_fails(state: &mut State, plan: PlanId, besides: &NodeName) {
         detail: "unhealthy after it was updated".to_owned(),
         seen_run_ms: None,
     });
-    assert_eq!(by_the_leader(state, fails), Ok(()));
+    assert_eq!(apply_as_leader(state, fails), Ok(()));
 }

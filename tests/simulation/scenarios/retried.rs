@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::fleet::intent::{Evidence, Goal};
-use aegis_updates_core::fleet::observation::{Answer, Observation, Report};
-use aegis_updates_core::plans::plan::{Scope, Status, Turn};
+use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
+use aegis_updates_core::plans::plan::{RollbackCause, Scope, Status};
 use aegis_updates_core::plans::progress;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
@@ -16,18 +16,18 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
-use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::setting::fixed_config;
 
-use super::{begun, by, by_the_leader, story, three, until_in};
+use super::{apply_as, apply_as_leader, diagnostics, form_cluster, run_until_step, three_nodes};
 
 /// A failed node on the new binary is waiting for its retry when another node fails, and only that
 /// other node is rolled back. The plan must not end `RolledBack`, because the first node still runs
 /// the new release.
 #[test]
-fn a_node_that_waits_on_the_new_binary_is_left_there_and_said() {
-    let mut world = three(1);
-    until_in(&mut world, Step::Soaking);
-    let done = world.run_until(super::PLAN_MS, |world| {
+fn retried_node_left_on_new_binary_is_reported() {
+    let mut world = three_nodes(1);
+    run_until_step(&mut world, Step::Soaking);
+    let done = world.run_until(super::PLAN_TIMEOUT_MS, |world| {
         let plan = world.oracle.state.live_plan();
         let slots = world
             .oracle
@@ -43,7 +43,7 @@ fn a_node_that_waits_on_the_new_binary_is_left_there_and_said() {
         };
         !slots && plan.is_some_and(|plan| updated(plan) == 2)
     });
-    assert!(done, "{}", story(&world));
+    assert!(done, "{}", diagnostics(&world));
     let mut state = world.oracle.state.clone();
     let plan = state
         .live_plan()
@@ -56,31 +56,31 @@ fn a_node_that_waits_on_the_new_binary_is_left_there_and_said() {
         .filter(|(_, node)| node.status == progress::Status::Updated)
         .map(|(name, _)| name.clone())
         .collect();
-    let [waits, went_back] = updated.as_slice() else {
+    let [waits, rolled_back] = updated.as_slice() else {
         panic!("{updated:?}");
     };
     live.nodes.get_mut(waits).expect("a node").status = progress::Status::Staged;
-    live.nodes.get_mut(went_back).expect("a node").status = progress::Status::RolledBack;
+    live.nodes.get_mut(rolled_back).expect("a node").status = progress::Status::RolledBack;
     live.status = Status::RollingBack;
-    live.turn = Some(Turn {
-        scope: Scope::Nodes(BTreeSet::from([went_back.clone()])),
+    live.rollback = Some(RollbackCause {
+        scope: Scope::Nodes(BTreeSet::from([rolled_back.clone()])),
         class: Class::HealthGateFailed,
         since_run_ms: 0,
     });
     let tick = Command::Tick(Tick { previous_ms: 0 });
-    assert_eq!(by_the_leader(&mut state, tick), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, tick), Ok(()));
     let ended = &state.plans[&plan];
     assert_eq!(ended.status, Status::Failed);
-    let said = ended.detail.clone().unwrap_or_default();
+    let detail = ended.detail.clone().unwrap_or_default();
     assert!(
-        said.ends_with(&format!("still on the new release: {waits}")),
-        "{said}"
+        detail.ends_with(&format!("still on the new release: {waits}")),
+        "{detail}"
     );
 }
 
 /// Applies `report` from the node's host for its newest generation, with the plan's binary running
 /// and healthy.
-fn says(state: &mut State, name: &NodeName, report: Report) -> Result<(), Refusal> {
+fn apply_report(state: &mut State, name: &NodeName, report: Report) -> Result<(), Refusal> {
     let node = &state.nodes[name];
     let target = state.live_plan().and_then(|plan| plan.target_of(name));
     let target = target.expect("the plan has a target");
@@ -96,17 +96,17 @@ fn says(state: &mut State, name: &NodeName, report: Report) -> Result<(), Refusa
         database,
         report,
     };
-    by(state, node.member, Command::Observe(observation))
+    apply_as(state, node.member, Command::Observe(observation))
 }
 
 /// The node fails its soak and is retried, so its second preflight finds the plan's own binary
 /// running and healthy. That binary must not replace the original rollback target.
 #[test]
-fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
-    let mut setting = plain(3);
+fn retry_keeps_the_original_rollback_target() {
+    let mut setting = fixed_config(3);
     setting.strategy.on_node_failure = OnNodeFailure::Pause;
-    let mut world = begun(1, setting);
-    until_in(&mut world, Step::Soaking);
+    let mut world = form_cluster(1, setting);
+    run_until_step(&mut world, Step::Soaking);
     let mut state = world.oracle.state.clone();
     let plan = state.live_plan().expect("a plan is active").clone();
     let soaks = progress::Status::Updating {
@@ -121,7 +121,7 @@ fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
     let new = plan.target_of(node).expect("the plan has a target");
     assert_ne!(old, new);
 
-    let failed = Answer::Failed {
+    let failed = IntentResult::Failed {
         step: Step::Soaking,
         class: Class::HealthGateFailed,
         detail: "it fell ill for a while".to_owned(),
@@ -130,17 +130,20 @@ fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
         answer,
         acted: true,
     };
-    assert_eq!(says(&mut state, node, answer(failed)), Ok(()));
+    assert_eq!(apply_report(&mut state, node, answer(failed)), Ok(()));
     let retry = Command::RetryNode(RetryNode {
         plan: plan.id,
         node: node.clone(),
     });
-    assert_eq!(by_the_leader(&mut state, retry), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, retry), Ok(()));
     let preflight = Report::Preflight {
         rollback_target: new.clone(),
     };
-    assert_eq!(says(&mut state, node, preflight), Ok(()));
-    assert_eq!(says(&mut state, node, answer(Answer::AlreadyThere)), Ok(()));
+    assert_eq!(apply_report(&mut state, node, preflight), Ok(()));
+    assert_eq!(
+        apply_report(&mut state, node, answer(IntentResult::AlreadyThere)),
+        Ok(())
+    );
     let updated = &state.plans[&plan.id].nodes[node];
     assert_eq!(updated.status, progress::Status::Updated);
     assert_eq!(updated.rollback_target, Some(old.clone()));
@@ -150,7 +153,7 @@ fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
         nodes: None,
         data: Default::default(),
     });
-    assert_eq!(by_the_leader(&mut state, back), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, back), Ok(()));
     let grant = Command::Grant(Grant {
         plan: plan.id,
         revision: state.plans[&plan.id].revision,
@@ -165,7 +168,7 @@ fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
         others: None,
     });
     state.head.term.handoff_failed = true;
-    assert_eq!(by_the_leader(&mut state, grant), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, grant), Ok(()));
     let goal = state.nodes[node].intent.clone().map(|intent| intent.goal);
     let wanted = Goal::Rollback {
         target: old,
@@ -179,11 +182,11 @@ fn a_node_tried_again_goes_back_to_what_it_ran_before_the_plan() {
 /// With its database down, the node must not count as untouched, or it would keep its slot until
 /// `rollback_deadline`.
 #[test]
-fn a_node_down_on_the_new_binary_that_was_to_be_tried_again_goes_back() {
-    let mut setting = plain(3);
+fn rollback_includes_retried_node_that_is_down() {
+    let mut setting = fixed_config(3);
     setting.strategy.on_node_failure = OnNodeFailure::Pause;
-    let mut world = begun(1, setting);
-    until_in(&mut world, Step::Verifying);
+    let mut world = form_cluster(1, setting);
+    run_until_step(&mut world, Step::Verifying);
     let mut state = world.oracle.state.clone();
     let plan = state.live_plan().expect("a plan is active").clone();
     let verifies = progress::Status::Updating {
@@ -196,7 +199,7 @@ fn a_node_down_on_the_new_binary_that_was_to_be_tried_again_goes_back() {
     let mut database = node.database.clone();
     database.installed = plan.target_of(name).map(|target| target.digest);
     (database.digest, database.version, database.healthy) = (None, None, false);
-    let answer = Answer::Failed {
+    let answer = IntentResult::Failed {
         step: Step::Verifying,
         class: Class::HealthGateFailed,
         detail: "the database is not running".to_owned(),
@@ -211,18 +214,18 @@ fn a_node_down_on_the_new_binary_that_was_to_be_tried_again_goes_back() {
             acted: true,
         },
     };
-    let failed = by(&mut state, node.member, Command::Observe(failed));
+    let failed = apply_as(&mut state, node.member, Command::Observe(failed));
     assert_eq!(failed, Ok(()));
     let (plan, node) = (plan.id, name.clone());
     let retry = Command::RetryNode(RetryNode { plan, node });
-    assert_eq!(by_the_leader(&mut state, retry), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, retry), Ok(()));
     assert!(state.nodes[name].slot.is_some());
     let back = Command::RollBackPlan(RollBackPlan {
         plan,
         nodes: None,
         data: Default::default(),
     });
-    assert_eq!(by_the_leader(&mut state, back), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, back), Ok(()));
     let status = &state.plans[&plan].nodes[name].status;
     assert!(
         matches!(status, progress::Status::Failed { .. }),

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use aegis_updates_api::journal::Record;
-use aegis_updates_api::member::{HostView, Reading};
+use aegis_updates_api::member::{HostView, StateRead};
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::Preview;
-use aegis_updates_api::summary::{Seen, Summary};
+use aegis_updates_api::summary::{Summary, SummaryInputs};
 use aegis_updates_cli::commands::roll::previewed;
 use aegis_updates_cli::commands::rollback::way_back;
 use aegis_updates_cli::commands::status::{reasons, screen, wrapped};
@@ -22,13 +22,13 @@ use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::spec::Spec;
 use aegis_updates_core::plans::strategy::{OnNodeFailure, OnUnreachable, Strategy};
-use aegis_updates_server::control::member_service::preview::foreseen;
+use aegis_updates_server::control::member_service::preview::predict;
 use aegis_updates_server::http::error::Problem;
-use aegis_updates_testbed::simulation::setting::{Setting, plain, shelve};
+use aegis_updates_testbed::simulation::setting::{WorldConfig, add_release, fixed_config};
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::world::host::Behaviour;
 
-use super::{PLAN_MS, begun, ends, first_plan, until_in};
+use super::{PLAN_TIMEOUT_MS, assert_plan_ends, first_plan_status, form_cluster, run_until_step};
 
 const GOLDEN: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -50,15 +50,15 @@ fn summary(world: &World, has_leader: bool) -> Summary {
         let host = answers.then(|| HostView::from(host));
         (name, host.unwrap_or_default())
     });
-    let seen = Seen {
+    let seen = SummaryInputs {
         cluster: "c".to_owned(),
         hosts: hosts.collect(),
         waits: explain(state, &view),
         has_leader,
-        lost: None,
+        peer_error: None,
         wall_ms: state.head.clock.wall_ms + 7_200_000,
     };
-    let reading = Reading {
+    let reading = StateRead {
         state: Arc::new(state.clone()),
         stale_ms: None,
     };
@@ -66,21 +66,21 @@ fn summary(world: &World, has_leader: bool) -> Summary {
 }
 
 /// Renders the output of `status` and of each other command that applies in this situation.
-fn shown(world: &World, has_leader: bool) -> String {
+fn render_all(world: &World, has_leader: bool) -> String {
     let summary = summary(world, has_leader);
     let mut lines = screen(&summary, false);
     lines.push("-- explain".to_owned());
     lines.extend(reasons(&summary));
     if has_leader {
         lines.push("-- roll 1.2.0".to_owned());
-        lines.extend(asked_to_roll(world));
+        lines.extend(render_roll_prompt(world));
         lines.push("-- rollback".to_owned());
         let update = summary.newest_update.as_ref();
         let question = update.map(|update| way_back(&summary, update));
         let lines_of = |text: &String| text.lines().map(str::to_owned).collect::<Vec<_>>();
         lines.extend(question.iter().flat_map(lines_of));
         lines.push("-- journal list --limit 6".to_owned());
-        lines.extend(listed(world));
+        lines.extend(render_journal(world));
     }
     if let Some(plan) = ended(world) {
         lines.push("-- watch, at its end".to_owned());
@@ -90,10 +90,10 @@ fn shown(world: &World, has_leader: bool) -> String {
 }
 
 /// Renders the confirmation prompt of `roll`, or its error.
-fn asked_to_roll(world: &World) -> Vec<String> {
+fn render_roll_prompt(world: &World) -> Vec<String> {
     let leader = world.log.leader.expect("there is a leader");
     let (state, view) = (&world.member(leader).state, world.view(leader));
-    let release = plain(3).asked[1].clone();
+    let release = fixed_config(3).releases[1].clone();
     let version = release.version.to_string();
     let spec = Spec {
         release: Some(release.clone()),
@@ -102,15 +102,15 @@ fn asked_to_roll(world: &World) -> Vec<String> {
         strategy: Strategy::default(),
         data: Default::default(),
     };
-    let mut preview = foreseen(state, &view, &spec);
+    let mut preview = predict(state, &view, &spec);
     let refused = preview.refused.take();
     let refused = refused.map(|refusal| *Problem::from(refusal).body);
     let preview = Preview::of(preview, Some(&release), refused);
-    let said = match previewed(&preview, &version) {
+    let output = match previewed(&preview, &version) {
         Ok(way) => format!("{way}\nGo on? [y/N]"),
         Err(why) => Failure::NotConfirmed(why).to_string(),
     };
-    let lines = said.lines();
+    let lines = output.lines();
     lines
         .flat_map(|line| wrapped(line, WIDTH, "    "))
         .collect()
@@ -118,16 +118,16 @@ fn asked_to_roll(world: &World) -> Vec<String> {
 
 /// Renders `journal list --limit 6`. Like the server, this omits records that only repeat another
 /// record.
-fn listed(world: &World) -> Vec<String> {
+fn render_journal(world: &World) -> Vec<String> {
     let records = world.oracle.journal.iter().rev();
-    let told = records.filter(|record| record.fact.sentence().is_some());
-    let told: Vec<Record> = told.take(6).map(Record::from).collect();
-    let lines = records::lines(&told).join("\n");
+    let visible = records.filter(|record| record.fact.sentence().is_some());
+    let visible: Vec<Record> = visible.take(6).map(Record::from).collect();
+    let lines = records::lines(&visible).join("\n");
     lines.lines().map(str::to_owned).collect()
 }
 
 /// Renders what `watch` prints for the first plan if its output is not a terminal.
-fn as_lines(world: &World) -> String {
+fn render_watch_lines(world: &World) -> String {
     let mut teller = Teller::default();
     let records = world.oracle.journal.iter().map(Record::from);
     let begun = records.skip_while(|record| record.fact.name != "plan_created");
@@ -144,102 +144,102 @@ fn ended(world: &World) -> Option<Plan> {
     ends.then(|| Plan::of(plan, state))
 }
 
-fn pass(world: &mut World, ms: u64) {
+fn run_for(world: &mut World, ms: u64) {
     world.run_until(ms, |_| false);
-    assert!(!world.oracle.is_broken());
+    assert!(!world.oracle.has_violation());
 }
 
 /// Returns a setting with one release, which never becomes healthy on the third node.
-fn with_a_bad_node(on_node_failure: OnNodeFailure) -> Setting {
-    let mut setting = plain(3);
+fn with_a_bad_node(on_node_failure: OnNodeFailure) -> WorldConfig {
+    let mut setting = fixed_config(3);
     let bad = BTreeMap::from([(2, Behaviour::NeverHealthy)]);
-    shelve(&mut setting.shelf, "1.1.0", Behaviour::Good, bad);
+    add_release(&mut setting.catalog, "1.1.0", Behaviour::Good, bad);
     setting.strategy.on_node_failure = on_node_failure;
-    setting.asked.truncate(1);
+    setting.releases.truncate(1);
     setting
 }
 
 /// Returns a setting with one release and a short fault phase. After that phase the simulated
 /// operator does nothing, so whatever a test takes down stays down.
-fn one_release() -> Setting {
-    let mut setting = plain(3);
-    setting.asked.truncate(1);
+fn one_release() -> WorldConfig {
+    let mut setting = fixed_config(3);
+    setting.releases.truncate(1);
     setting.faults_end_ms = 12_000;
     setting
 }
 
-fn done() -> World {
-    let mut world = begun(1, one_release());
-    ends(&mut world, &Status::Completed);
-    pass(&mut world, 3_000);
+fn completed() -> World {
+    let mut world = form_cluster(1, one_release());
+    assert_plan_ends(&mut world, &Status::Completed);
+    run_for(&mut world, 3_000);
     world
 }
 
 fn rolling() -> World {
-    let mut world = begun(1, one_release());
+    let mut world = form_cluster(1, one_release());
     let second = |world: &World| {
         let plan = world.oracle.state.live_plan();
-        let done = plan.map_or(0, |plan| {
+        let completed = plan.map_or(0, |plan| {
             let nodes = plan.nodes.values();
             nodes.filter(|node| node.status.name() == "Updated").count()
         });
-        done == 1
+        completed == 1
     };
-    assert!(world.run_until(PLAN_MS, second));
-    until_in(&mut world, Step::Verifying);
+    assert!(world.run_until(PLAN_TIMEOUT_MS, second));
+    run_until_step(&mut world, Step::Verifying);
     world
 }
 
-fn sick() -> World {
-    let mut world = done();
+fn with_unhealthy_database() -> World {
+    let mut world = completed();
     let until = world.now + 600_000;
     let process = &mut world.members[1].host.process;
-    process.as_mut().expect("it runs").sick_until_ms = until;
-    pass(&mut world, 90_000);
+    process.as_mut().expect("it runs").unhealthy_until_ms = until;
+    run_for(&mut world, 90_000);
     world
 }
 
-fn gone_back() -> World {
-    let mut world = begun(3, with_a_bad_node(OnNodeFailure::RollbackAll));
-    ends(&mut world, &Status::RolledBack);
-    pass(&mut world, 3_000);
+fn rolled_back() -> World {
+    let mut world = form_cluster(3, with_a_bad_node(OnNodeFailure::RollbackAll));
+    assert_plan_ends(&mut world, &Status::RolledBack);
+    run_for(&mut world, 3_000);
     world
 }
 
-fn going_back() -> World {
-    let mut world = begun(3, with_a_bad_node(OnNodeFailure::RollbackAll));
-    let back = |world: &World| first_plan(world) == Some(&Status::RollingBack);
-    assert!(world.run_until(PLAN_MS, back));
-    pass(&mut world, 4_000);
+fn rolling_back() -> World {
+    let mut world = form_cluster(3, with_a_bad_node(OnNodeFailure::RollbackAll));
+    let back = |world: &World| first_plan_status(world) == Some(&Status::RollingBack);
+    assert!(world.run_until(PLAN_TIMEOUT_MS, back));
+    run_for(&mut world, 4_000);
     world
 }
 
 fn mixed() -> World {
-    let mut world = begun(3, with_a_bad_node(OnNodeFailure::RollbackNode));
-    let ended = |world: &World| first_plan(world).is_some_and(Status::is_final);
-    assert!(world.run_until(PLAN_MS, ended));
-    pass(&mut world, 3_000);
+    let mut world = form_cluster(3, with_a_bad_node(OnNodeFailure::RollbackNode));
+    let ended = |world: &World| first_plan_status(world).is_some_and(Status::is_final);
+    assert!(world.run_until(PLAN_TIMEOUT_MS, ended));
+    run_for(&mut world, 3_000);
     world
 }
 
-fn paused_by_silence() -> World {
+fn paused_by_unreachable_host() -> World {
     let mut setting = one_release();
     setting.strategy.on_unreachable = OnUnreachable::Pause;
-    let mut world = begun(1, setting);
-    assert!(world.run_until(PLAN_MS, |world| world.now > 12_000));
+    let mut world = form_cluster(1, setting);
+    assert!(world.run_until(PLAN_TIMEOUT_MS, |world| world.now > 12_000));
     let leader = world.log.leader.expect("there is a leader");
     let mut others = world.members.iter().map(|member| member.id);
-    let silent = others.rfind(|id| *id != leader).expect("there are three");
+    let unreachable = others.rfind(|id| *id != leader).expect("there are three");
     let until = world.now + 3_600_000;
-    world.crash_daemon(silent, until);
-    let paused = |world: &World| matches!(first_plan(world), Some(Status::Paused { .. }));
-    assert!(world.run_until(PLAN_MS, paused));
-    pass(&mut world, 60_000);
+    world.crash_daemon(unreachable, until);
+    let paused = |world: &World| matches!(first_plan_status(world), Some(Status::Paused { .. }));
+    assert!(world.run_until(PLAN_TIMEOUT_MS, paused));
+    run_for(&mut world, 60_000);
     world
 }
 
 fn drifted() -> World {
-    let mut world = done();
+    let mut world = completed();
     let leader = world.log.leader.expect("there is a leader");
     let state = &mut world.member_mut(leader).state;
     let name = "n2".parse().expect("a name");
@@ -250,7 +250,7 @@ fn drifted() -> World {
 }
 
 fn just_restarted() -> World {
-    let mut world = done();
+    let mut world = completed();
     let leader = world.log.leader.expect("there is a leader");
     let now = world.now;
     let lead = world.member_mut(leader).lead.as_mut().expect("it leads");
@@ -260,26 +260,38 @@ fn just_restarted() -> World {
 }
 
 #[test]
-fn status_verdict_and_the_rest_in_ten_situations() {
+fn cli_output_matches_golden_file() {
     let situations: [(&str, String); 10] = [
-        ("nothing happens", shown(&done(), true)),
-        ("a roll is at its second node", shown(&rolling(), true)),
-        ("one database is ill", shown(&sick(), true)),
-        ("a bad release was taken back", shown(&gone_back(), true)),
-        ("one node went back alone", shown(&mixed(), true)),
+        ("nothing happens", render_all(&completed(), true)),
+        ("a roll is at its second node", render_all(&rolling(), true)),
+        (
+            "one database is ill",
+            render_all(&with_unhealthy_database(), true),
+        ),
+        (
+            "a bad release was taken back",
+            render_all(&rolled_back(), true),
+        ),
+        ("one node went back alone", render_all(&mixed(), true)),
         (
             "a daemon fell silent in a roll",
-            shown(&paused_by_silence(), true),
+            render_all(&paused_by_unreachable_host(), true),
         ),
-        ("most daemons are down", shown(&paused_by_silence(), false)),
-        ("somebody changed a node by hand", shown(&drifted(), true)),
+        (
+            "most daemons are down",
+            render_all(&paused_by_unreachable_host(), false),
+        ),
+        (
+            "somebody changed a node by hand",
+            render_all(&drifted(), true),
+        ),
         (
             "all daemons have just started",
-            shown(&just_restarted(), true),
+            render_all(&just_restarted(), true),
         ),
-        ("a bad release goes back", shown(&going_back(), true)),
+        ("a bad release goes back", render_all(&rolling_back(), true)),
     ];
-    let lines = as_lines(&gone_back());
+    let lines = render_watch_lines(&rolled_back());
     let text: String = situations
         .iter()
         .map(|(situation, screen)| format!("== {situation}\n{screen}\n\n"))
@@ -304,15 +316,15 @@ fn status_verdict_and_the_rest_in_ten_situations() {
 
 /// The output must stay short: no leader changes, and no step printed twice for the same operation.
 #[test]
-fn watch_lines_tell_each_step_once_and_nothing_else() {
-    let text = as_lines(&gone_back());
+fn watch_prints_each_step_once() {
+    let text = render_watch_lines(&rolled_back());
     let lines = text.lines().filter_map(|line| line.get(21..));
     let steps: Vec<&str> = lines.filter(|line| !line.trim().is_empty()).collect();
     for (number, step) in steps.iter().enumerate() {
-        let is_told_before = steps.iter().take(number).any(|before| before == step);
+        let is_repeat = steps.iter().take(number).any(|before| before == step);
         // A node that is rolled back goes through the same steps a second time.
         let again = steps.iter().filter(|other| *other == step).count();
-        assert!(!is_told_before || again == 2, "{step}\n{text}");
+        assert!(!is_repeat || again == 2, "{step}\n{text}");
         assert!(!step.ends_with(" became the leader"), "{text}");
     }
     assert!(steps.len() <= 40, "{} lines:\n{text}", steps.len());
@@ -320,7 +332,7 @@ fn watch_lines_tell_each_step_once_and_nothing_else() {
 
 /// Internal terms mean nothing to an on-call operator, so they must not appear in the output.
 #[test]
-fn unneeded_words_are_on_no_screen() {
+fn cli_output_has_no_internal_terms() {
     let text = std::fs::read_to_string(GOLDEN)
         .expect("screens.txt exists")
         .to_lowercase();
@@ -346,14 +358,14 @@ fn unneeded_words_are_on_no_screen() {
 /// If `rollback` is run during a rollback, it must find the running plan. Otherwise it would ask
 /// for confirmation and then be rejected because of that plan.
 #[test]
-fn rollback_typed_again_shows_the_way_back_that_runs() {
-    let mut world = done();
-    assert_eq!(summary(&world, true).way_back(), None);
-    world.turn_back(PlanId(1));
+fn repeated_rollback_finds_the_running_rollback() {
+    let mut world = completed();
+    assert_eq!(summary(&world, true).rollback_plan(), None);
+    world.roll_back(PlanId(1));
     let runs = |world: &World| world.oracle.state.live_plan().is_some();
     assert!(world.run_until(5_000, runs));
-    pass(&mut world, 1_000);
+    run_for(&mut world, 1_000);
     let seen = summary(&world, true);
     let back = seen.newest_update.as_ref().map(|update| update.back.len());
-    assert_eq!((seen.way_back(), back), (Some(PlanId(2)), Some(3)));
+    assert_eq!((seen.rollback_plan(), back), (Some(PlanId(2)), Some(3)));
 }

@@ -4,38 +4,38 @@
 use aegis_updates_core::base::ids::{MemberId, PlanId};
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::state_machine::state::State;
-use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::setting::fixed_config;
 
-use super::{PLAN_MS, begun, ends, story};
+use super::{PLAN_TIMEOUT_MS, assert_plan_ends, diagnostics, form_cluster};
 
 /// A rollback plan must not use the safety checks of an update. It would wait forever for databases
 /// that only the rollback can make healthy.
 #[test]
-fn the_way_back_does_not_wait_for_databases_that_only_it_heals() {
-    let mut setting = plain(3);
-    setting.asked.truncate(1);
-    let mut world = begun(1, setting);
-    ends(&mut world, &Status::Completed);
+fn rollback_does_not_wait_for_unhealthy_databases() {
+    let mut setting = fixed_config(3);
+    setting.releases.truncate(1);
+    let mut world = form_cluster(1, setting);
+    assert_plan_ends(&mut world, &Status::Completed);
     // The simulation heals every database when its fault phase ends, so wait for that first.
-    let faults_end_ms = world.setting.faults_end_ms;
-    world.run_until(PLAN_MS, |world| world.now > faults_end_ms);
+    let faults_end_ms = world.config.faults_end_ms;
+    world.run_until(PLAN_TIMEOUT_MS, |world| world.now > faults_end_ms);
     for member in [MemberId(2), MemberId(3)] {
         let process = world.member_mut(member).host.process.as_mut();
-        process.expect("it runs").sick_until_ms = u64::MAX;
+        process.expect("it runs").unhealthy_until_ms = u64::MAX;
     }
     world.run_until(10_000, |_| false);
-    world.turn_back(PlanId(1));
-    let rollback_target =
+    world.roll_back(PlanId(1));
+    let rollback_status =
         |state: &State| state.plans.get(&PlanId(2)).map(|plan| plan.status.clone());
-    let done = world.run_until(PLAN_MS, |world| {
-        rollback_target(&world.oracle.state).is_some_and(|status| status.is_final())
+    let done = world.run_until(PLAN_TIMEOUT_MS, |world| {
+        rollback_status(&world.oracle.state).is_some_and(|status| status.is_final())
     });
-    assert!(done, "the rollback did not end\n{}", story(&world));
-    let status = rollback_target(&world.oracle.state);
-    assert_eq!(status, Some(Status::Completed), "{}", story(&world));
+    assert!(done, "the rollback did not end\n{}", diagnostics(&world));
+    let status = rollback_status(&world.oracle.state);
+    assert_eq!(status, Some(Status::Completed), "{}", diagnostics(&world));
     for member in &world.members {
-        let old = Some(world.setting.old);
-        assert_eq!(member.host.installed, old, "{}", story(&world));
-        assert!(member.host.is_healthy(world.now), "{}", story(&world));
+        let old = Some(world.config.initial_binary);
+        assert_eq!(member.host.installed, old, "{}", diagnostics(&world));
+        assert!(member.host.is_healthy(world.now), "{}", diagnostics(&world));
     }
 }

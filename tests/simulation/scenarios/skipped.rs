@@ -10,17 +10,17 @@ use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, FailNode, SkipNode};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
-use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::setting::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 
-use super::{PLAN_MS, begun, by, by_the_leader, story};
+use super::{PLAN_TIMEOUT_MS, apply_as, apply_as_leader, diagnostics, form_cluster};
 
 /// Runs a plan that pauses on failure until a node has a grant but no permit. Returns the state,
 /// the plan, the node and a command that accepts its drain permit.
 fn granted() -> (State, Plan, NodeName, Command) {
-    let mut setting = plain(3);
+    let mut setting = fixed_config(3);
     setting.strategy.on_node_failure = OnNodeFailure::Pause;
-    let mut world = begun(1, setting);
+    let mut world = form_cluster(1, setting);
     let found = |world: &World| {
         let plan = world.oracle.state.live_plan()?;
         let waits = progress::Status::Updating { step: None };
@@ -28,9 +28,9 @@ fn granted() -> (State, Plan, NodeName, Command) {
         let found = nodes.find(|(_, node)| node.status == waits && !node.permitted);
         found.map(|(name, _)| (plan.clone(), name.clone()))
     };
-    world.run_until(PLAN_MS, |world| found(world).is_some());
+    world.run_until(PLAN_TIMEOUT_MS, |world| found(world).is_some());
     let Some((plan, node)) = found(&world) else {
-        panic!("no node got a grant\n{}", story(&world));
+        panic!("no node got a grant\n{}", diagnostics(&world));
     };
     let state = world.oracle.state.clone();
     let permit = Permit {
@@ -45,31 +45,31 @@ fn granted() -> (State, Plan, NodeName, Command) {
     (state, plan, node, permit)
 }
 
-fn refused(state: &State, node: &NodeName, permit: Command) {
+fn assert_permit_rejected(state: &State, node: &NodeName, permit: Command) {
     let mut state = state.clone();
     let member = state.nodes[node].member;
-    let result = by(&mut state, member, permit);
+    let result = apply_as(&mut state, member, permit);
     let wrong = matches!(&result, Err(Refusal::WrongNodeStatus { .. }));
     assert!(wrong, "{result:?}");
 }
 
 /// The host may request its drain permit before it learns that an operator skipped the node.
 #[test]
-fn a_skipped_node_begins_nothing() {
+fn skipped_node_gets_no_permit() {
     let (mut state, plan, node, permit) = granted();
     let member = state.nodes[&node].member;
-    assert_eq!(by(&mut state.clone(), member, permit.clone()), Ok(()));
+    assert_eq!(apply_as(&mut state.clone(), member, permit.clone()), Ok(()));
     let skip = Command::SkipNode(SkipNode {
         plan: plan.id,
         node: node.clone(),
     });
-    assert_eq!(by_the_leader(&mut state, skip), Ok(()));
-    refused(&state, &node, permit);
+    assert_eq!(apply_as_leader(&mut state, skip), Ok(()));
+    assert_permit_rejected(&state, &node, permit);
 }
 
 /// The leader fails the node, which pauses the plan, and an operator resumes the plan.
 #[test]
-fn a_failed_node_begins_nothing() {
+fn failed_node_gets_no_permit() {
     let (mut state, plan, node, permit) = granted();
     let fail = Command::FailNode(FailNode {
         plan: plan.id,
@@ -79,18 +79,18 @@ fn a_failed_node_begins_nothing() {
         detail: "no answer".to_owned(),
         seen_run_ms: None,
     });
-    assert_eq!(by_the_leader(&mut state, fail), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, fail), Ok(()));
     // Reproduce the state right after a resume, before the failed node pauses the plan again.
     state.plans.get_mut(&plan.id).expect("it is there").status = plan.status;
-    refused(&state, &node, permit);
+    assert_permit_rejected(&state, &node, permit);
 }
 
 /// A node can be skipped before its preflight, retried while another node is being updated, and
 /// then failed because its host is unreachable. It has no rollback target, so trying to roll it
 /// back would raise an `internal` alarm.
 #[test]
-fn a_node_that_never_said_where_it_goes_back_to_is_back_already() {
-    let mut world = begun(1, plain(3));
+fn node_without_rollback_target_counts_as_rolled_back() {
+    let mut world = form_cluster(1, fixed_config(3));
     let found = |state: &State| {
         let plan = state.live_plan()?;
         let permitted = plan.nodes.values().any(|node| node.permitted);
@@ -98,11 +98,13 @@ fn a_node_that_never_said_where_it_goes_back_to_is_back_already() {
         let waits = nodes.find(|(_, node)| node.status == progress::Status::Staged)?;
         permitted.then(|| waits.0.clone())
     };
-    world.run_until(PLAN_MS, |world| found(&world.oracle.state).is_some());
+    world.run_until(PLAN_TIMEOUT_MS, |world| {
+        found(&world.oracle.state).is_some()
+    });
     let Some(node) = found(&world.oracle.state) else {
         panic!(
             "no node is staged while another has a permit\n{}",
-            story(&world)
+            diagnostics(&world)
         );
     };
     let mut state = world.oracle.state.clone();
@@ -121,7 +123,7 @@ fn a_node_that_never_said_where_it_goes_back_to_is_back_already() {
         detail: "no answer".to_owned(),
         seen_run_ms: None,
     });
-    assert_eq!(by_the_leader(&mut state, fail), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, fail), Ok(()));
     let plan = state.live_plan().expect("other nodes are rolling back");
     assert_eq!(plan.status, Status::RollingBack);
     assert_eq!(plan.nodes[&node].status, progress::Status::RolledBack);

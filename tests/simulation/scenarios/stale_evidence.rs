@@ -9,26 +9,28 @@ use aegis_updates_core::state_machine::commands::{Command, RollBackPlan};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
 
-use super::{PLAN_MS, by_the_leader, story, taken_back, three};
+use super::{PLAN_TIMEOUT_MS, apply_as_leader, diagnostics, grant_rollback, three_nodes};
 
 /// A node that holds a slot can be granted a rollback without the `min_available` check. If the
 /// slot is freed before the grant is applied, the check must run, or the rollback could leave too
 /// few healthy databases.
 #[test]
-fn a_rollback_decided_with_a_slot_is_counted_when_the_slot_is_gone() {
-    let mut world = three(1);
+fn rollback_grant_is_rechecked_after_slot_is_freed() {
+    let mut world = three_nodes(1);
     let updated = |state: &State| {
         let plan = state.live_plan()?;
         let mut nodes = plan.nodes.iter();
         nodes.find_map(|(name, node)| (node.status == Status::Updated).then(|| name.clone()))
     };
-    world.run_until(PLAN_MS, |world| updated(&world.oracle.state).is_some());
+    world.run_until(PLAN_TIMEOUT_MS, |world| {
+        updated(&world.oracle.state).is_some()
+    });
     let Some(node) = updated(&world.oracle.state) else {
-        panic!("no node was updated\n{}", story(&world));
+        panic!("no node was updated\n{}", diagnostics(&world));
     };
-    let state = turned(&world.oracle.state);
-    assert!(judged(&state, &node, &["n1", "n2", "n3"]).is_ok());
-    let refused = judged(&state, &node, &[node.as_str()]);
+    let state = rolling_back_without_slots(&world.oracle.state);
+    assert!(try_rollback_grant(&state, &node, &["n1", "n2", "n3"]).is_ok());
+    let refused = try_rollback_grant(&state, &node, &[node.as_str()]);
     assert!(
         matches!(&refused, Err(Refusal::GateShut { blocked }) if blocked.gate == Gate::Databases),
         "{refused:?}"
@@ -36,10 +38,10 @@ fn a_rollback_decided_with_a_slot_is_counted_when_the_slot_is_gone() {
 }
 
 /// Returns a copy of the state in which the plan is rolling back and no node holds a slot.
-fn turned(state: &State) -> State {
+fn rolling_back_without_slots(state: &State) -> State {
     let mut state = state.clone();
     let plan = state.live_plan().expect("a plan is active").id;
-    by_the_leader(
+    apply_as_leader(
         &mut state,
         Command::RollBackPlan(RollBackPlan {
             plan,
@@ -56,8 +58,8 @@ fn turned(state: &State) -> State {
 
 /// Applies an ordinary (not `marked`) rollback grant for `node` to a copy of the state. Its samples
 /// show only the nodes in `healthy` as healthy.
-fn judged(state: &State, node: &NodeName, healthy: &[&str]) -> Result<(), Refusal> {
-    taken_back(&mut state.clone(), node, false, |name| {
+fn try_rollback_grant(state: &State, node: &NodeName, healthy: &[&str]) -> Result<(), Refusal> {
+    grant_rollback(&mut state.clone(), node, false, |name| {
         healthy.contains(&name.as_str())
     })
 }

@@ -6,24 +6,26 @@ use aegis_updates_core::plans::progress;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_core::state_machine::commands::Command;
 use aegis_updates_core::state_machine::state::State;
-use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::setting::fixed_config;
 
-use super::{PLAN_MS, begun, by, story};
+use super::{PLAN_TIMEOUT_MS, apply_as, diagnostics, form_cluster};
 
 /// Runs a plan until one node is updated. That node then reports that its host rolled it back while
 /// it had no quorum. Returns the resulting state and the node's status.
-fn went_back_alone(on_node_failure: OnNodeFailure) -> (State, progress::Status) {
-    let mut setting = plain(3);
+fn roll_back_in_isolation(on_node_failure: OnNodeFailure) -> (State, progress::Status) {
+    let mut setting = fixed_config(3);
     setting.strategy.on_node_failure = on_node_failure;
-    let mut world = begun(1, setting);
+    let mut world = form_cluster(1, setting);
     let updated = |state: &State| {
         let mut nodes = state.live_plan()?.nodes.iter();
         let done = nodes.find(|(_, node)| node.status == progress::Status::Updated)?;
         Some((done.0.clone(), done.1.rollback_target.clone()?))
     };
-    world.run_until(PLAN_MS, |world| updated(&world.oracle.state).is_some());
+    world.run_until(PLAN_TIMEOUT_MS, |world| {
+        updated(&world.oracle.state).is_some()
+    });
     let Some((name, back)) = updated(&world.oracle.state) else {
-        panic!("no node was updated\n{}", story(&world));
+        panic!("no node was updated\n{}", diagnostics(&world));
     };
     let mut state = world.oracle.state.clone();
     let plan = state.live_plan().expect("a plan is active").id;
@@ -43,7 +45,7 @@ fn went_back_alone(on_node_failure: OnNodeFailure) -> (State, progress::Status) 
             detail: "without quorum this host restored the rollback target".to_owned(),
         }),
     };
-    let seen = by(&mut state, node.member, Command::Observe(restored));
+    let seen = apply_as(&mut state, node.member, Command::Observe(restored));
     assert_eq!(seen, Ok(()));
     let status = state.plans[&plan].nodes[&name].status.clone();
     (state, status)
@@ -51,8 +53,8 @@ fn went_back_alone(on_node_failure: OnNodeFailure) -> (State, progress::Status) 
 
 /// If the plan ignored the report, it would end `Completed` with that node on its old binary.
 #[test]
-fn a_node_that_went_back_alone_is_not_updated() {
-    let (state, status) = went_back_alone(OnNodeFailure::RollbackAll);
+fn isolated_rollback_clears_updated_status() {
+    let (state, status) = roll_back_in_isolation(OnNodeFailure::RollbackAll);
     let plan = state.plans.values().next().expect("it is there");
     assert_eq!(
         plan.status,
@@ -64,7 +66,7 @@ fn a_node_that_went_back_alone_is_not_updated() {
         progress::Status::RolledBack,
         "the node already runs its old binary"
     );
-    let (state, status) = went_back_alone(OnNodeFailure::Pause);
+    let (state, status) = roll_back_in_isolation(OnNodeFailure::Pause);
     let plan = state.live_plan().expect("it waits for an operator");
     assert!(matches!(plan.status, Status::Paused { .. }));
     assert!(matches!(status, progress::Status::Failed { .. }));

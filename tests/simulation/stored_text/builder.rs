@@ -6,7 +6,7 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
 use aegis_updates_core::base::limits::RUN_STEP_MAX;
 use aegis_updates_core::fleet::intent::{Evidence, Permit, PermitKind};
-use aegis_updates_core::fleet::observation::{Answer, Database, Observation, Report};
+use aegis_updates_core::fleet::observation::{Database, IntentResult, Observation, Report};
 use aegis_updates_core::plans::spec::{Binary, Release, Spec};
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::{
@@ -14,7 +14,7 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::Submission;
-use aegis_updates_testbed::simulation::setting::plain;
+use aegis_updates_testbed::simulation::setting::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 
 use super::record::committed;
@@ -33,7 +33,7 @@ pub struct Log {
 impl Log {
     /// Simulates a healthy cluster until just before its operator creates the first plan.
     pub fn formed(hosts: usize) -> Self {
-        let mut setting = plain(hosts);
+        let mut setting = fixed_config(hosts);
         setting.voters = 3;
         let mut world = World::new(1, setting, false);
         world.form();
@@ -117,7 +117,7 @@ impl Log {
                 digest: database.digest.unwrap(),
             };
             self.report(number, database, Report::Preflight { rollback_target });
-            self.respond(number, Answer::Staged);
+            self.respond(number, IntentResult::Staged);
         }
     }
 
@@ -172,13 +172,13 @@ impl Log {
         self.member(number, observation);
     }
 
-    pub fn respond(&mut self, number: u64, answer: Answer) {
+    pub fn respond(&mut self, number: u64, answer: IntentResult) {
         let (database, acted) = (self.database(number), true);
         self.report(number, database, Report::Answered { answer, acted });
     }
 
     /// Responds with a database that now runs this binary and reports the new version.
-    pub fn run(&mut self, number: u64, binary: Digest, answer: Answer) {
+    pub fn run(&mut self, number: u64, binary: Digest, answer: IntentResult) {
         let database = Database {
             digest: Some(binary),
             installed: Some(binary),

@@ -90,7 +90,7 @@ fn record_fixture() {
         if missing.is_empty() {
             break;
         }
-        let entries = committed(&crate::played(seed, false));
+        let entries = committed(&crate::simulate(seed, false));
         recordings.extend(record(format!("seed {seed}"), entries, &mut missing));
     }
     assert!(missing.is_empty(), "no log produced {missing:#?}");

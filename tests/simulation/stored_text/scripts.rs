@@ -8,7 +8,7 @@ use aegis_updates_core::base::limits::{
     DATABASE_BACKUP_MAX, FENCE_MAX, PENDING_EXPIRY, RUN_STEP_MAX, SNAPSHOT_WAIT_MAX,
 };
 use aegis_updates_core::fleet::intent::PermitKind;
-use aegis_updates_core::fleet::observation::{Answer, Rejoin};
+use aegis_updates_core::fleet::observation::{IntentResult, Rejoin};
 use aegis_updates_core::plans::plan::Direction;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
@@ -20,10 +20,10 @@ use aegis_updates_core::state_machine::commands::*;
 use super::Entry;
 use super::builder::{Log, PLAN, name, release};
 
-const UPDATED: Answer = Answer::Updated {
+const UPDATED: IntentResult = IntentResult::Updated {
     rejoin: Rejoin::Peers,
 };
-const ROLLED_BACK: Answer = Answer::RolledBack {
+const ROLLED_BACK: IntentResult = IntentResult::RolledBack {
     rejoin: Rejoin::Peers,
 };
 
@@ -87,7 +87,7 @@ fn aborted_snapshots(log: &mut Log) {
         ..Strategy::default()
     };
     log.stage(Some(release()), strategy);
-    let backup = NoteBackup {
+    let backup = RecordBackup {
         snapshot: SnapshotId(log.state.head.next_snapshot),
         node: name(2),
         made: Err("disk full".to_owned()),
@@ -121,7 +121,7 @@ fn membership_changes(log: &mut Log) {
     });
     log.start(Some(release()), Strategy::default());
     let lost = (2..=9).map(name).collect();
-    log.member(1, LoseQuorum { plan: PLAN, lost });
+    log.member(1, RecordQuorumLoss { plan: PLAN, lost });
 }
 
 fn edits_and_expiry(log: &mut Log) {
@@ -145,7 +145,7 @@ fn edits_and_expiry(log: &mut Log) {
 fn alarm(log: &mut Log) {
     log.start(Some(release()), Strategy::default());
     for number in 1..=3 {
-        log.respond(number, Answer::Staged);
+        log.respond(number, IntentResult::Staged);
     }
     log.grant(2, Purpose::Update);
 }
@@ -278,8 +278,8 @@ fn hard_fork() -> Strategy {
     }
 }
 
-fn failed() -> Answer {
-    Answer::Failed {
+fn failed() -> IntentResult {
+    IntentResult::Failed {
         step: Step::Verifying,
         class: Class::HealthGateFailed,
         detail: "HTTP 503".to_owned(),

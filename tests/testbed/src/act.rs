@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::passes::StepFact;
 use super::read_back::ReadBack;
-use super::record::Record;
+use super::record::Observations;
 use super::{balancer, load};
 
 /// Everything that the journal, the clients, the balancer and the observer recorded during one
 /// scenario.
 #[derive(Debug, Clone)]
-pub struct Act {
+pub struct ScenarioResult {
     pub name: String,
     pub title: String,
     pub from_ms: u64,
@@ -20,12 +20,12 @@ pub struct Act {
     pub status: String,
     pub facts: Vec<StepFact>,
     /// The node whose daemon was the leader when the plan started.
-    pub led_at_start: Option<String>,
+    pub initial_leader: Option<String>,
     pub connections: u32,
     pub load: load::Log,
     pub read_back: ReadBack,
     pub balancer: Vec<balancer::Event>,
-    pub seen: Record,
+    pub observations: Observations,
     pub expected: Expected,
 }
 
@@ -33,15 +33,15 @@ pub struct Act {
 #[derive(Debug, Clone)]
 pub struct Expected {
     pub status: String,
-    pub databases: BTreeMap<String, Database>,
+    pub databases: BTreeMap<String, ExpectedDatabase>,
     /// SHA-256 digests of the binaries that may run at any time during the scenario.
     pub digests_allowed: BTreeSet<String>,
     /// The nodes that the plan must update or roll back.
-    pub taken: BTreeSet<String>,
-    pub order: Order,
+    pub updated_nodes: BTreeSet<String>,
+    pub order: UpdateOrder,
     /// How many databases may be unhealthy at the same time.
-    pub down_together_max: usize,
-    pub failures: Failures,
+    pub max_unavailable: usize,
+    pub failures: FailurePolicy,
     pub requests_min: usize,
     /// The minimum number of writes that must be acknowledged and read back.
     pub writes_min: usize,
@@ -52,7 +52,7 @@ pub struct Expected {
 /// The expected final state of one database, and how many times it must be started during the
 /// scenario.
 #[derive(Debug, Clone)]
-pub struct Database {
+pub struct ExpectedDatabase {
     pub digest: String,
     pub version: String,
     pub starts: usize,
@@ -60,17 +60,17 @@ pub struct Database {
 
 /// Whether a scenario tolerates failed requests and lost writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failures {
+pub enum FailurePolicy {
     /// Any failure fails the scenario.
-    None,
+    Forbidden,
     /// Failures are reported but tolerated. This is for control runs, which disable a protection to
     /// show what it prevents.
-    Shown,
+    Tolerated,
 }
 
 /// The required order of node updates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum UpdateOrder {
     /// The initial leader's node is updated last, and no node is updated while it is the leader.
     LeaderLast,
     /// No node is updated while it is the leader. This is for scenarios that force a leader change.

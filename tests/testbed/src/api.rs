@@ -14,14 +14,14 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::error::Error;
-use super::wire::{self, Link};
+use super::wire::{self, Connection};
 
 const PREFIX: &str = "/api/v1/updates";
 /// The timeout of one request. It exceeds the time after which a member reports a write as "outcome
 /// unknown".
-const LIMIT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after every member has been tried.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// An API client that fails over between the members of a cluster.
 #[derive(Debug, Clone)]
@@ -32,30 +32,30 @@ pub struct Api {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Answer {
+pub struct ApiResponse {
     pub status: StatusCode,
     pub body: Value,
 }
 
 /// Deserializes a response body into one of the API's types.
-pub fn read<T: DeserializeOwned>(body: Value) -> Result<T, Error> {
+pub fn parse<T: DeserializeOwned>(body: Value) -> Result<T, Error> {
     serde_json::from_value(body)
         .map_err(|why| Error(format!("failed to parse the response: {why}")))
 }
 
-impl Answer {
+impl ApiResponse {
     /// Returns the body of a successful response, or an error that names the request `what`.
-    pub fn good(self, what: &str) -> Result<Value, Error> {
+    pub fn into_success(self, what: &str) -> Result<Value, Error> {
         if self.status.is_success() {
             return Ok(self.body);
         }
         let status = self.status.as_u16();
-        let problem: Problem = read(self.body)?;
+        let problem: Problem = parse(self.body)?;
         Err(Error(format!("{what} returned {status}: {problem}")))
     }
 
     /// Returns whether the request may succeed later or on another member.
-    fn is_passing(&self) -> bool {
+    fn is_retryable(&self) -> bool {
         matches!(
             self.status,
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS
@@ -64,9 +64,11 @@ impl Answer {
 }
 
 impl Api {
-    pub async fn get(&self, path: &str, patience: Duration) -> Result<Value, Error> {
-        let answer = self.anywhere("GET", path, None, None, patience).await?;
-        answer.good(&format!("GET {path}"))
+    pub async fn get(&self, path: &str, timeout: Duration) -> Result<Value, Error> {
+        let response = self
+            .request_with_failover("GET", path, None, None, timeout)
+            .await?;
+        response.into_success(&format!("GET {path}"))
     }
 
     /// Sends a POST with the idempotency key `key`, so it takes effect once even if it is retried.
@@ -75,24 +77,24 @@ impl Api {
         path: &str,
         body: &Value,
         key: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Value, Error> {
-        let answer = self
-            .anywhere("POST", path, Some(body), Some(key), patience)
+        let response = self
+            .request_with_failover("POST", path, Some(body), Some(key), timeout)
             .await?;
-        answer.good(&format!("POST {path}"))
+        response.into_success(&format!("POST {path}"))
     }
 
     /// Sends one request to one member, without retrying.
-    pub async fn at(
+    pub async fn request(
         &self,
         member: &str,
         method: &str,
         path: &str,
         body: Option<&Value>,
         key: Option<&str>,
-    ) -> Result<Answer, wire::Error> {
-        let broke = |why: String| wire::Error::Exchange {
+    ) -> Result<ApiResponse, wire::Error> {
+        let request_error = |why: String| wire::Error::Exchange {
             to: member.to_owned(),
             why,
         };
@@ -111,40 +113,40 @@ impl Api {
         let body = body.map(Value::to_string).unwrap_or_default();
         let request = request
             .body(Full::new(Bytes::from(body)))
-            .map_err(|why| broke(why.to_string()))?;
-        let mut link = Link::connect(member, LIMIT).await?;
-        let answer = link.exchange(request, LIMIT).await?;
-        Ok(Answer {
-            status: answer.status(),
-            body: serde_json::from_slice(answer.body()).unwrap_or_default(),
+            .map_err(|why| request_error(why.to_string()))?;
+        let mut connection = Connection::connect(member, REQUEST_TIMEOUT).await?;
+        let response = connection.send(request, REQUEST_TIMEOUT).await?;
+        Ok(ApiResponse {
+            status: response.status(),
+            body: serde_json::from_slice(response.body()).unwrap_or_default(),
         })
     }
 
     /// Tries the members in turn until one returns a non-retryable response or `timeout` expires.
-    async fn anywhere(
+    async fn request_with_failover(
         &self,
         method: &str,
         path: &str,
         body: Option<&Value>,
         key: Option<&str>,
-        patience: Duration,
-    ) -> Result<Answer, Error> {
-        let deadline = Instant::now() + patience;
+        timeout: Duration,
+    ) -> Result<ApiResponse, Error> {
+        let deadline = Instant::now() + timeout;
         loop {
             let mut last = "no member is configured".to_owned();
             for member in &self.members {
-                match self.at(member, method, path, body, key).await {
-                    Ok(answer) if !answer.is_passing() => return Ok(answer),
-                    Ok(answer) => last = format!("{member} returned {}", answer.status),
+                match self.request(member, method, path, body, key).await {
+                    Ok(response) if !response.is_retryable() => return Ok(response),
+                    Ok(response) => last = format!("{member} returned {}", response.status),
                     Err(error) => last = error.to_string(),
                 }
             }
             if Instant::now() >= deadline {
                 return Err(Error(format!(
-                    "{method} {path}: no member responded within {patience:?}; last error: {last}"
+                    "{method} {path}: no member responded within {timeout:?}; last error: {last}"
                 )));
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

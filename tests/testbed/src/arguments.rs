@@ -18,7 +18,7 @@ pub struct Options {
     ///
     /// Scenario d runs scenario a first, because it rolls that update back.
     #[arg(long)]
-    pub act: Option<ActName>,
+    pub act: Option<ScenarioName>,
     /// Keep the directory with the configuration files, logs and data
     #[arg(long)]
     pub keep: bool,
@@ -28,7 +28,7 @@ pub struct Options {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum ActName {
+pub enum ScenarioName {
     /// Roll a release
     A,
     /// Roll a release that never becomes healthy on the second node

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 
-use super::wire::{self, Link};
+use super::wire::{self, Connection};
 
 /// Longer than a busy daemon takes to respond, but short compared with a production drain grace
 /// period.
-const PROBE_LIMIT: Duration = Duration::from_millis(1_000);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The load generator has fewer clients than this, so more idle connections would never be used.
 const IDLE_MAX: usize = 64;
@@ -26,34 +26,34 @@ pub struct Address {
 
 /// A daemon's response to `/ready`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Word {
+pub enum Readiness {
     Ready,
     NotReady,
 }
 
 /// The result of probing a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Look {
-    Said(Word),
+pub enum ProbeResult {
+    Reported(Readiness),
     /// The daemon returned neither 200 nor 503, so the database was probed directly.
-    Silent {
+    DaemonUnavailable {
         database_healthy: bool,
     },
 }
 
 /// A backend entering or leaving rotation, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Turn {
+pub struct RotationChange {
     pub in_rotation: bool,
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     in_rotation: bool,
     /// The daemon's most recent readiness response.
-    word: Option<Word>,
-    idle: Vec<Link>,
+    last_readiness: Option<Readiness>,
+    idle: Vec<Connection>,
 }
 
 /// The balancer's state for one database.
@@ -85,39 +85,39 @@ impl Backend {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    pub fn enter(&self) -> InFlight<'_> {
+    pub fn track_request(&self) -> InFlight<'_> {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         InFlight(&self.in_flight)
     }
 
     /// Returns the most recently used idle connection that is still open.
-    pub fn take_idle(&self) -> Option<Link> {
+    pub fn take_idle(&self) -> Option<Connection> {
         let mut inner = self.inner();
-        while let Some(link) = inner.idle.pop() {
-            if link.is_open() {
-                return Some(link);
+        while let Some(connection) = inner.idle.pop() {
+            if connection.is_open() {
+                return Some(connection);
             }
         }
         None
     }
 
     /// Returns a connection to the pool, or closes it if the backend has left rotation.
-    pub fn give_back(&self, link: Link) {
+    pub fn release(&self, connection: Connection) {
         let mut inner = self.inner();
-        if inner.in_rotation && link.is_open() && inner.idle.len() < IDLE_MAX {
-            inner.idle.push(link);
+        if inner.in_rotation && connection.is_open() && inner.idle.len() < IDLE_MAX {
+            inner.idle.push(connection);
         }
     }
 
     /// Probes the daemon's `/ready`, and falls back to the database's `/health` if the daemon is
     /// unavailable.
-    pub async fn look(&self) -> Look {
-        match wire::get(&self.address.probe, "/ready", PROBE_LIMIT).await {
-            Ok((StatusCode::OK, _)) => Look::Said(Word::Ready),
-            Ok((StatusCode::SERVICE_UNAVAILABLE, _)) => Look::Said(Word::NotReady),
+    pub async fn probe(&self) -> ProbeResult {
+        match wire::get(&self.address.probe, "/ready", PROBE_TIMEOUT).await {
+            Ok((StatusCode::OK, _)) => ProbeResult::Reported(Readiness::Ready),
+            Ok((StatusCode::SERVICE_UNAVAILABLE, _)) => ProbeResult::Reported(Readiness::NotReady),
             Ok(_) | Err(_) => {
-                let health = wire::get(&self.address.database, "/health", PROBE_LIMIT).await;
-                Look::Silent {
+                let health = wire::get(&self.address.database, "/health", PROBE_TIMEOUT).await;
+                ProbeResult::DaemonUnavailable {
                     database_healthy: matches!(health, Ok((StatusCode::OK, _))),
                 }
             }
@@ -131,25 +131,25 @@ impl Backend {
     ///
     /// Leaving rotation closes the idle connections. A connection in use is closed after its
     /// response.
-    pub fn judge(&self, look: Look) -> Option<Turn> {
+    pub fn update_rotation(&self, result: ProbeResult) -> Option<RotationChange> {
         let mut inner = self.inner();
-        if let Look::Said(word) = look {
-            inner.word = Some(word);
+        if let ProbeResult::Reported(readiness) = result {
+            inner.last_readiness = Some(readiness);
         }
-        let (in_rotation, why) = match (look, inner.word) {
-            (Look::Said(Word::Ready), _) => (true, "its daemon says ready"),
-            (Look::Said(Word::NotReady), _) => (false, "its daemon says not ready"),
-            (Look::Silent { .. }, Some(Word::NotReady)) => {
+        let (in_rotation, why) = match (result, inner.last_readiness) {
+            (ProbeResult::Reported(Readiness::Ready), _) => (true, "its daemon says ready"),
+            (ProbeResult::Reported(Readiness::NotReady), _) => (false, "its daemon says not ready"),
+            (ProbeResult::DaemonUnavailable { .. }, Some(Readiness::NotReady)) => {
                 (false, "not ready was its daemon's last word")
             }
             (
-                Look::Silent {
+                ProbeResult::DaemonUnavailable {
                     database_healthy: true,
                 },
                 _,
             ) => (true, "the database itself answers"),
             (
-                Look::Silent {
+                ProbeResult::DaemonUnavailable {
                     database_healthy: false,
                 },
                 _,
@@ -166,7 +166,10 @@ impl Backend {
         };
         drop(inner);
         drop(closed);
-        Some(Turn { in_rotation, why })
+        Some(RotationChange {
+            in_rotation,
+            reason: why,
+        })
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -194,51 +197,51 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_daemons_last_word_stands() {
-        let healthy = Look::Silent {
+    fn last_readiness_applies_after_daemon_dies() {
+        let healthy = ProbeResult::DaemonUnavailable {
             database_healthy: true,
         };
-        let gone = Look::Silent {
+        let gone = ProbeResult::DaemonUnavailable {
             database_healthy: false,
         };
 
         let drained = backend();
-        drained.judge(Look::Said(Word::Ready));
-        drained.judge(Look::Said(Word::NotReady));
-        assert_eq!(drained.judge(healthy), None);
+        drained.update_rotation(ProbeResult::Reported(Readiness::Ready));
+        drained.update_rotation(ProbeResult::Reported(Readiness::NotReady));
+        assert_eq!(drained.update_rotation(healthy), None);
         assert!(
             !drained.in_rotation(),
             "a drained node stays out when its daemon dies"
         );
 
         let ready = backend();
-        ready.judge(Look::Said(Word::Ready));
-        assert_eq!(ready.judge(healthy), None);
+        ready.update_rotation(ProbeResult::Reported(Readiness::Ready));
+        assert_eq!(ready.update_rotation(healthy), None);
         assert!(
             ready.in_rotation(),
             "a ready node stays in when its daemon dies"
         );
-        ready.judge(gone);
+        ready.update_rotation(gone);
         assert!(
             !ready.in_rotation(),
             "a ready node leaves rotation when its database is down too"
         );
-        ready.judge(healthy);
+        ready.update_rotation(healthy);
         assert!(ready.in_rotation());
     }
 
     #[test]
-    fn without_any_word_the_database_decides() {
+    fn database_health_decides_without_readiness() {
         let backend = backend();
         assert_eq!(
-            backend.judge(Look::Silent {
+            backend.update_rotation(ProbeResult::DaemonUnavailable {
                 database_healthy: false
             }),
             None
         );
-        let turn = backend.judge(Look::Silent {
+        let change = backend.update_rotation(ProbeResult::DaemonUnavailable {
             database_healthy: true,
         });
-        assert_eq!(turn.map(|turn| turn.in_rotation), Some(true));
+        assert_eq!(change.map(|change| change.in_rotation), Some(true));
     }
 }

@@ -21,17 +21,17 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use super::backend::{Address, Backend};
 use super::clock::Clock;
-use super::wire::Link;
+use super::wire::Connection;
 
 /// The response header that names the backend. Keys are stored per node, so the load generator must
 /// know which node accepted a write.
 pub const BACKEND_HEADER: &str = "x-backend";
 
 /// The interval between readiness probes of a backend.
-const LOOK_EVERY: Duration = Duration::from_millis(150);
+const PROBE_INTERVAL: Duration = Duration::from_millis(150);
 
-const CONNECT_LIMIT: Duration = Duration::from_secs(2);
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_LEN_MAX: usize = 1024 * 1024;
 
 /// Hop-by-hop headers (RFC 9110 §7.6.1), and the content length, which is recomputed.
@@ -50,11 +50,11 @@ const HOP_BY_HOP: [HeaderName; 7] = [
 pub struct Event {
     pub at_ms: u64,
     pub backend: String,
-    pub what: What,
+    pub kind: EventKind,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum What {
+pub enum EventKind {
     Joined {
         why: &'static str,
     },
@@ -70,7 +70,7 @@ pub enum What {
 #[derive(Debug)]
 struct Shared {
     backends: Vec<Backend>,
-    turn: AtomicUsize,
+    next_backend: AtomicUsize,
     events: Mutex<Vec<Event>>,
     clock: Clock,
 }
@@ -94,13 +94,13 @@ impl Balancer {
         let address = listener.local_addr()?;
         let shared = Arc::new(Shared {
             backends: backends.into_iter().map(Backend::new).collect(),
-            turn: AtomicUsize::new(0),
+            next_backend: AtomicUsize::new(0),
             events: Mutex::default(),
             clock,
         });
         let mut tasks = Vec::new();
         for index in 0..shared.backends.len() {
-            shared.look(index).await;
+            shared.probe(index).await;
             tasks.push(tokio::spawn(watch(Arc::clone(&shared), index)));
         }
         tasks.push(tokio::spawn(accept(listener, Arc::clone(&shared))));
@@ -154,11 +154,11 @@ impl Drop for Balancer {
 }
 
 impl Shared {
-    fn record(&self, backend: &str, what: What) {
+    fn record(&self, backend: &str, kind: EventKind) {
         let event = Event {
             at_ms: self.clock.now_ms(),
             backend: backend.to_owned(),
-            what,
+            kind,
         };
         self.events
             .lock()
@@ -166,18 +166,18 @@ impl Shared {
             .push(event);
     }
 
-    async fn look(&self, index: usize) {
+    async fn probe(&self, index: usize) {
         let Some(backend) = self.backends.get(index) else {
             return;
         };
-        if let Some(turn) = backend.judge(backend.look().await) {
-            let why = turn.why;
-            let what = if turn.in_rotation {
-                What::Joined { why }
+        if let Some(turn) = backend.update_rotation(backend.probe().await) {
+            let why = turn.reason;
+            let kind = if turn.in_rotation {
+                EventKind::Joined { why }
             } else {
-                What::Left { why }
+                EventKind::Left { why }
             };
-            self.record(&backend.address.name, what);
+            self.record(&backend.address.name, kind);
         }
     }
 
@@ -187,7 +187,7 @@ impl Shared {
             .iter()
             .filter(|backend| backend.in_rotation())
             .collect();
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let turn = self.next_backend.fetch_add(1, Ordering::Relaxed);
         ready.get(turn.checked_rem(ready.len())?).copied()
     }
 
@@ -197,7 +197,7 @@ impl Shared {
         let body = match Limited::new(body, REQUEST_LEN_MAX).collect().await {
             Ok(body) => body.to_bytes(),
             Err(why) => {
-                return refuse(
+                return error_response(
                     StatusCode::BAD_REQUEST,
                     &format!("failed to read the request: {why}"),
                 );
@@ -206,51 +206,51 @@ impl Shared {
         let Some(backend) = self.choose() else {
             self.record(
                 "none",
-                What::Failed {
+                EventKind::Failed {
                     why: "no backend is in rotation".to_owned(),
                 },
             );
-            return refuse(StatusCode::SERVICE_UNAVAILABLE, "no backend is in rotation");
+            return error_response(StatusCode::SERVICE_UNAVAILABLE, "no backend is in rotation");
         };
         let name = &backend.address.name;
         let mut forwarded = Request::new(Full::new(body));
         *forwarded.method_mut() = head.method;
         *forwarded.uri_mut() = head.uri;
         *forwarded.headers_mut() = head.headers;
-        strip(forwarded.headers_mut());
-        let _in_flight = backend.enter();
+        strip_hop_by_hop(forwarded.headers_mut());
+        let _in_flight = backend.track_request();
         let result = async {
-            let mut link = match backend.take_idle() {
-                Some(link) => link,
-                None => Link::connect(&backend.address.database, CONNECT_LIMIT).await?,
+            let mut connection = match backend.take_idle() {
+                Some(connection) => connection,
+                None => Connection::connect(&backend.address.database, CONNECT_TIMEOUT).await?,
             };
-            let answer = link.exchange(forwarded, ANSWER_LIMIT).await?;
-            backend.give_back(link);
-            Ok::<_, super::wire::Error>(answer)
+            let response = connection.send(forwarded, RESPONSE_TIMEOUT).await?;
+            backend.release(connection);
+            Ok::<_, super::wire::Error>(response)
         }
         .await;
-        let mut answer = match result {
-            Ok(answer) => answer.map(Full::new),
+        let mut response = match result {
+            Ok(response) => response.map(Full::new),
             Err(error) => {
                 let why = error.to_string();
-                self.record(name, What::Failed { why: why.clone() });
-                refuse(StatusCode::BAD_GATEWAY, &why)
+                self.record(name, EventKind::Failed { why: why.clone() });
+                error_response(StatusCode::BAD_GATEWAY, &why)
             }
         };
-        strip(answer.headers_mut());
+        strip_hop_by_hop(response.headers_mut());
         if let Ok(value) = HeaderValue::from_str(name) {
-            answer.headers_mut().insert(BACKEND_HEADER, value);
+            response.headers_mut().insert(BACKEND_HEADER, value);
         }
-        answer
+        response
     }
 }
 
 async fn watch(shared: Arc<Shared>, index: usize) {
-    let mut laps = tokio::time::interval(LOOK_EVERY);
-    laps.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(PROBE_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        laps.tick().await;
-        shared.look(index).await;
+        ticks.tick().await;
+        shared.probe(index).await;
     }
 }
 
@@ -264,7 +264,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
                     connections.spawn(serve(stream, Arc::clone(&shared)));
                 }
                 // The process is probably out of file descriptors. That is transient, so back off.
-                Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+                Err(_) => tokio::time::sleep(PROBE_INTERVAL).await,
             },
             Some(_) = connections.join_next() => {}
         }
@@ -282,14 +282,14 @@ async fn serve(stream: TcpStream, shared: Arc<Shared>) {
         .await;
 }
 
-fn strip(headers: &mut HeaderMap) {
+fn strip_hop_by_hop(headers: &mut HeaderMap) {
     for name in &HOP_BY_HOP {
         headers.remove(name);
     }
 }
 
-fn refuse(status: StatusCode, why: &str) -> Response<Full<Bytes>> {
-    let mut answer = Response::new(Full::new(Bytes::from(format!("{why}\n"))));
-    *answer.status_mut() = status;
-    answer
+fn error_response(status: StatusCode, why: &str) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(Bytes::from(format!("{why}\n"))));
+    *response.status_mut() = status;
+    response
 }

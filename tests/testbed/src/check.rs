@@ -5,28 +5,28 @@ use std::path::Path;
 
 use aegis_updates_cli::Exit;
 
-use super::live::say;
+use super::live::print_line;
 use super::rules;
-use super::tape::Tape;
+use super::tape::Trace;
 
 /// Prints the violations of each invariant. Succeeds only if the trace is readable and has none.
 pub fn run(path: &Path) -> Exit {
-    let tape = match Tape::read(path) {
-        Ok(tape) => tape,
+    let trace = match Trace::read(path) {
+        Ok(trace) => trace,
         Err(error) => {
-            say(&format!("failed to read the trace: {error}"));
+            print_line(&format!("failed to read the trace: {error}"));
             return Exit::Internal;
         }
     };
-    let mut bad = 0;
-    for (name, found) in rules::judge(&tape) {
-        say(&format!("{name}: {} violations", found.len()));
+    let mut violation_count = 0;
+    for (name, found) in rules::check_all(&trace) {
+        print_line(&format!("{name}: {} violations", found.len()));
         for violation in &found {
-            say(&format!("  {violation}"));
+            print_line(&format!("  {violation}"));
         }
-        bad += found.len();
+        violation_count += found.len();
     }
-    if bad == 0 {
+    if violation_count == 0 {
         Exit::Reached
     } else {
         Exit::Internal
@@ -39,15 +39,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_without_a_violation_alone_is_good() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("tape");
-        let mut tape = fabricated::good();
-        tape.write(&path).unwrap();
+    fn succeeds_only_for_readable_trace_without_violations() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("tape");
+        let mut trace = fabricated::valid_trace();
+        trace.write(&path).unwrap();
         assert_eq!(run(&path), Exit::Reached);
-        tape.lines.push(fabricated::rest(8_000, "InProgress"));
-        tape.write(&path).unwrap();
+        trace
+            .events
+            .push(fabricated::final_state(8_000, "InProgress"));
+        trace.write(&path).unwrap();
         assert_eq!(run(&path), Exit::Internal);
-        assert_eq!(run(&place.path().join("none")), Exit::Internal);
+        assert_eq!(run(&dir.path().join("none")), Exit::Internal);
     }
 }

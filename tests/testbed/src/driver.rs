@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use aegis_updates_cli::Exit;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::act::Act;
-use super::acts::{self, Played};
-use super::arguments::{ActName, Options};
+use super::act::ScenarioResult;
+use super::acts::{self, FinishedScenario};
+use super::arguments::{Options, ScenarioName};
 use super::clock::Clock;
 use super::cluster::{Cluster, Tools};
 use super::error::Error;
-use super::live::say;
+use super::live::print_line;
 use super::releases::Recipe;
 use super::scene::{CONNECTIONS, RATE_PER_S};
 use super::timings::Timings;
@@ -22,67 +22,70 @@ pub async fn run(options: Options) -> Exit {
     if let Some(path) = &options.check {
         return check::run(path);
     }
-    let ended = tokio::select! {
-        ended = play(&options) => ended,
-        name = stopped() => Err(Error(format!("interrupted by {name}"))),
+    let result = tokio::select! {
+        result = run_demo(&options) => result,
+        name = shutdown_signal() => Err(Error(format!("interrupted by {name}"))),
     };
-    match ended {
-        Ok(acts) => {
-            say("");
-            say(report::render(&acts).trim_end());
-            if report::is_as_it_should_be(&acts) {
+    match result {
+        Ok(results) => {
+            print_line("");
+            print_line(report::render(&results).trim_end());
+            if report::all_passed(&results) {
                 Exit::Reached
             } else {
                 Exit::Internal
             }
         }
         Err(error) => {
-            say(&format!("the demo failed: {error}"));
+            print_line(&format!("the demo failed: {error}"));
             Exit::Internal
         }
     }
 }
 
-async fn play(options: &Options) -> Result<Vec<Act>, Error> {
+async fn run_demo(options: &Options) -> Result<Vec<ScenarioResult>, Error> {
     let tools = tools(options)?;
-    say(&tools.timings.to_string());
-    say(&format!(
+    print_line(&tools.timings.to_string());
+    print_line(&format!(
         "load: {RATE_PER_S} requests/s on {CONNECTIONS} connections through a load balancer that checks /ready and never retries"
     ));
-    let mut cluster = Cluster::form(tools, &Recipe::sound("1.0.0")).await?;
-    let acts = play_on(&mut cluster, options).await;
-    if acts.is_err() || options.keep {
-        say(&format!(
+    let mut cluster = Cluster::form(tools, &Recipe::healthy("1.0.0")).await?;
+    let results = run_scenarios(&mut cluster, options).await;
+    if results.is_err() || options.keep {
+        print_line(&format!(
             "kept the working directory: {}",
             cluster.keep().display()
         ));
     }
-    acts
+    results
 }
 
-async fn play_on(cluster: &mut Cluster, options: &Options) -> Result<Vec<Act>, Error> {
-    let first = Recipe::sound("1.1.0");
-    let played = match options.act {
-        Some(ActName::A) => vec![acts::roll(cluster, &first).await?],
-        Some(ActName::B) => vec![acts::bad_second(cluster).await?],
-        Some(ActName::C) => vec![acts::leader_killed(cluster).await?],
-        Some(ActName::D) => {
+async fn run_scenarios(
+    cluster: &mut Cluster,
+    options: &Options,
+) -> Result<Vec<ScenarioResult>, Error> {
+    let first = Recipe::healthy("1.1.0");
+    let finished = match options.act {
+        Some(ScenarioName::A) => vec![acts::roll(cluster, &first).await?],
+        Some(ScenarioName::B) => vec![acts::fail_on_second_node(cluster).await?],
+        Some(ScenarioName::C) => vec![acts::kill_leader(cluster).await?],
+        Some(ScenarioName::D) => {
             let rolled = acts::roll(cluster, &first).await?;
-            let back = acts::taken_back(cluster, &rolled).await?;
-            vec![rolled, back]
+            let rolled_back = acts::roll_back(cluster, &rolled).await?;
+            vec![rolled, rolled_back]
         }
         None => {
-            let mut played = vec![acts::roll(cluster, &first).await?];
-            played.push(acts::bad_second(cluster).await?);
-            let rolled = acts::leader_killed(cluster).await?;
-            let back = acts::taken_back(cluster, &rolled).await?;
-            played.extend([rolled, back]);
-            played
+            let mut finished = vec![acts::roll(cluster, &first).await?];
+            finished.push(acts::fail_on_second_node(cluster).await?);
+            let rolled = acts::kill_leader(cluster).await?;
+            let rolled_back = acts::roll_back(cluster, &rolled).await?;
+            finished.extend([rolled, rolled_back]);
+            finished
         }
     };
-    Ok(played
+    Ok(finished
         .into_iter()
-        .map(|played: Played| played.act)
+        .map(|finished: FinishedScenario| finished.result)
         .collect())
 }
 
@@ -99,12 +102,12 @@ fn tools(options: &Options) -> Result<Tools, Error> {
 /// Makes the path absolute, because the daemons run in other working directories.
 fn executable(path: Option<&Path>) -> Result<PathBuf, Error> {
     let path = path.unwrap_or(Path::new(""));
-    std::path::absolute(path).map_err(Error::at("find", path.display()))
+    std::path::absolute(path).map_err(Error::io("find", path.display()))
 }
 
 /// Waits for SIGINT or SIGTERM and returns its name. The caller then drops the running demo, which
 /// kills its processes.
-async fn stopped() -> &'static str {
+async fn shutdown_signal() -> &'static str {
     let kinds = (SignalKind::interrupt(), SignalKind::terminate());
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(kinds.0), signal(kinds.1)) else {
         // Without handlers, the signals keep their default action.

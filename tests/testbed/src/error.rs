@@ -9,12 +9,12 @@ pub struct Error(pub String);
 
 impl Error {
     /// Returns a `map_err` adapter that produces "failed to ACTION TARGET: CAUSE".
-    pub fn at<P: fmt::Display>(
-        doing: &str,
-        place: P,
+    pub fn io<P: fmt::Display>(
+        action: &str,
+        target: P,
     ) -> impl FnOnce(std::io::Error) -> Self + use<P> {
-        let begin = format!("failed to {doing} {place}");
-        move |why| Self(format!("{begin}: {why}"))
+        let context = format!("failed to {action} {target}");
+        move |why| Self(format!("{context}: {why}"))
     }
 }
 

@@ -7,7 +7,7 @@ use super::balancer::{Balancer, Event};
 
 /// A load balancer between the clients and the databases. Each implementation has its own way of
 /// checking readiness.
-pub trait Front: std::fmt::Debug + Send {
+pub trait LoadBalancer: std::fmt::Debug + Send {
     fn address(&self) -> SocketAddr;
 
     /// Returns the names of the backends that currently receive requests.
@@ -17,7 +17,7 @@ pub trait Front: std::fmt::Debug + Send {
     fn events(&self) -> Vec<Event>;
 }
 
-impl Front for Balancer {
+impl LoadBalancer for Balancer {
     fn address(&self) -> SocketAddr {
         self.address()
     }

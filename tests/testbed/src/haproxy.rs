@@ -16,51 +16,51 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 
-use super::balancer::{BACKEND_HEADER, Event, What};
+use super::balancer::{BACKEND_HEADER, Event, EventKind};
 use super::clock::Clock;
 use super::cluster::Cluster;
 use super::error::Error;
-use super::front::Front;
+use super::front::LoadBalancer;
 use super::ports::Port;
 
-const LOOK_EVERY: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
 
 /// A running HAProxy. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Haproxy {
     port: Port,
-    seen: Arc<Mutex<Seen>>,
+    states: Arc<Mutex<ServerStates>>,
     watch: JoinHandle<()>,
     /// Killed on drop.
     _process: Child,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct ServerStates {
     in_rotation: BTreeMap<String, bool>,
     events: Vec<Event>,
 }
 
 impl Haproxy {
-    pub fn is_here() -> bool {
+    pub fn is_installed() -> bool {
         let mut command = std::process::Command::new("haproxy");
-        let asked = command
+        let version_check = command
             .arg("-v")
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        asked.status().is_ok_and(|status| status.success())
+        version_check.status().is_ok_and(|status| status.success())
     }
 
     /// Starts HAProxy in front of the cluster. It polls each daemon's agent-check port every
     /// `agent_interval`.
-    pub fn start(cluster: &Cluster, agent_every: Millis) -> Result<Self, Error> {
-        let port = Port::lease().map_err(Error::at("find a port for", "HAProxy"))?;
+    pub fn start(cluster: &Cluster, agent_interval: Millis) -> Result<Self, Error> {
+        let port = Port::lease().map_err(Error::io("find a port for", "HAProxy"))?;
         let file = cluster.directory().join("haproxy.cfg");
         let socket = cluster.directory().join("haproxy.sock");
-        let text = configuration(cluster, &port, &socket, agent_every);
-        fs::write(&file, text).map_err(Error::at("write", file.display()))?;
+        let text = configuration(cluster, &port, &socket, agent_interval);
+        fs::write(&file, text).map_err(Error::io("write", file.display()))?;
         let log_path = cluster.directory().join("haproxy.log");
-        let log = File::create(&log_path).map_err(Error::at("write", log_path.display()))?;
+        let log = File::create(&log_path).map_err(Error::io("write", log_path.display()))?;
         let process = Command::new("haproxy")
             .arg("-db")
             .arg("-f")
@@ -70,31 +70,31 @@ impl Haproxy {
             .stderr(log)
             .kill_on_drop(true)
             .spawn()
-            .map_err(Error::at("start", "haproxy"))?;
-        let seen = Arc::default();
-        let watch = tokio::spawn(watch(socket, cluster.tools.clock, Arc::clone(&seen)));
+            .map_err(Error::io("start", "haproxy"))?;
+        let states = Arc::default();
+        let watch = tokio::spawn(watch(socket, cluster.tools.clock, Arc::clone(&states)));
         Ok(Self {
             port,
-            seen,
+            states,
             watch,
             _process: process,
         })
     }
 }
 
-impl Front for Haproxy {
+impl LoadBalancer for Haproxy {
     fn address(&self) -> SocketAddr {
         self.port.socket()
     }
 
     fn in_rotation(&self) -> Vec<String> {
-        let seen = lock(&self.seen);
-        let names = seen.in_rotation.iter().filter(|(_, is_in)| **is_in);
+        let states = lock(&self.states);
+        let names = states.in_rotation.iter().filter(|(_, is_in)| **is_in);
         names.map(|(name, _)| name.clone()).collect()
     }
 
     fn events(&self) -> Vec<Event> {
-        lock(&self.seen).events.clone()
+        lock(&self.states).events.clone()
     }
 }
 
@@ -109,7 +109,7 @@ impl Drop for Haproxy {
 ///
 /// Each server connection carries one request. A drain also waits for connections to close, so idle
 /// ones would extend it and mask the effect of `drain_grace`.
-fn configuration(cluster: &Cluster, port: &Port, socket: &Path, agent_every: Millis) -> String {
+fn configuration(cluster: &Cluster, port: &Port, socket: &Path, agent_interval: Millis) -> String {
     let mut text = format!(
         "global\n    stats socket {} mode 600 level user\n\
          defaults\n    mode http\n    timeout connect 2s\n    timeout client 30s\n    timeout server 10s\n    \
@@ -127,7 +127,7 @@ fn configuration(cluster: &Cluster, port: &Port, socket: &Path, agent_every: Mil
             "    server {} {} check agent-check agent-inter {}ms agent-port {}",
             host.name,
             host.ports.database.address(),
-            agent_every.0,
+            agent_interval.0,
             host.ports.agent_check.number
         );
     }
@@ -135,36 +135,36 @@ fn configuration(cluster: &Cluster, port: &Port, socket: &Path, agent_every: Mil
 }
 
 /// Records every change of a server's state until the task is aborted.
-async fn watch(socket: PathBuf, clock: Clock, seen: Arc<Mutex<Seen>>) {
-    let mut laps = tokio::time::interval(LOOK_EVERY);
-    laps.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+async fn watch(socket: PathBuf, clock: Clock, states: Arc<Mutex<ServerStates>>) {
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        laps.tick().await;
+        ticks.tick().await;
         // The socket does not exist immediately after the start, so failed polls are skipped.
         let Ok(table) = statistics(&socket).await else {
             continue;
         };
-        let mut seen = lock(&seen);
+        let mut states = lock(&states);
         for (server, status) in servers(&table) {
             let is_in = status.starts_with("UP");
-            if seen.in_rotation.insert(server.to_owned(), is_in) == Some(is_in) {
+            if states.in_rotation.insert(server.to_owned(), is_in) == Some(is_in) {
                 continue;
             }
             let what = match status {
-                _ if is_in => What::Joined {
+                _ if is_in => EventKind::Joined {
                     why: "HAProxy has it UP",
                 },
-                _ if status.starts_with("DRAIN") => What::Left {
+                _ if status.starts_with("DRAIN") => EventKind::Left {
                     why: "HAProxy has it in DRAIN",
                 },
-                _ => What::Left {
+                _ => EventKind::Left {
                     why: "HAProxy has it DOWN",
                 },
             };
-            seen.events.push(Event {
+            states.events.push(Event {
                 at_ms: clock.now_ms(),
                 backend: server.to_owned(),
-                what,
+                kind: what,
             });
         }
     }
@@ -194,6 +194,6 @@ fn servers(table: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(states: &Mutex<ServerStates>) -> MutexGuard<'_, ServerStates> {
+    states.lock().unwrap_or_else(PoisonError::into_inner)
 }

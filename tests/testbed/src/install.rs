@@ -12,49 +12,49 @@ use super::clock::Clock;
 use super::process;
 use super::tape::InstallPath;
 
-const EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running watcher. `finish` stops it and returns what it recorded.
 #[derive(Debug)]
-pub struct Install {
+pub struct InstallWatcher {
     stop: Sender<()>,
-    looking: thread::JoinHandle<Vec<InstallPath>>,
+    poller: thread::JoinHandle<Vec<InstallPath>>,
 }
 
 /// Inode, size, mtime (seconds and nanoseconds), mode, owner and group. A file is hashed again only
 /// if these change.
 type Stamp = (u64, u64, i64, i64, u32, u32, u32);
 
-impl Install {
+impl InstallWatcher {
     pub fn start(paths: Vec<(String, PathBuf)>, clock: Clock) -> std::io::Result<Self> {
         let (stop, stopped) = channel();
-        let looking = thread::Builder::new()
+        let poller = thread::Builder::new()
             .name("install-paths".to_owned())
             .spawn(move || run(&paths, clock, &stopped))?;
-        Ok(Self { stop, looking })
+        Ok(Self { stop, poller })
     }
 
     pub fn finish(self) -> Vec<InstallPath> {
         drop(self.stop);
         // If the thread panicked, the result is empty and the I9 rule reports the missing
         // observations.
-        self.looking.join().unwrap_or_default()
+        self.poller.join().unwrap_or_default()
     }
 }
 
 fn run(paths: &[(String, PathBuf)], clock: Clock, stopped: &Receiver<()>) -> Vec<InstallPath> {
-    let mut seen = Vec::new();
+    let mut changes = Vec::new();
     let mut stamps: Vec<Option<Option<Stamp>>> = vec![None; paths.len()];
     loop {
         for ((database, path), last) in paths.iter().zip(&mut stamps) {
-            let (stamp, file) = look(path);
+            let (stamp, file) = inspect(path);
             if *last == Some(stamp) {
                 continue;
             }
             *last = Some(stamp);
             let at_ms = clock.now_ms();
             let (.., mode, owner, group) = stamp.unwrap_or_default();
-            seen.push(InstallPath {
+            changes.push(InstallPath {
                 at_ms,
                 database: database.clone(),
                 sha256: file.and_then(|file| process::digest(file).ok()),
@@ -63,29 +63,29 @@ fn run(paths: &[(String, PathBuf)], clock: Clock, stopped: &Receiver<()>) -> Vec
                 group,
             });
         }
-        if stopped.recv_timeout(EVERY) != Err(RecvTimeoutError::Timeout) {
-            return seen;
+        if stopped.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+            return changes;
         }
     }
 }
 
 /// Opens the file and reads the metadata from the handle, so that the stamp and the contents belong
 /// to the same file.
-fn look(path: &Path) -> (Option<Stamp>, Option<File>) {
+fn inspect(path: &Path) -> (Option<Stamp>, Option<File>) {
     let Ok(file) = File::open(path) else {
         return (None, None);
     };
-    let Ok(of) = file.metadata() else {
+    let Ok(metadata) = file.metadata() else {
         return (None, None);
     };
     let stamp = (
-        of.ino(),
-        of.len(),
-        of.mtime(),
-        of.mtime_nsec(),
-        of.mode(),
-        of.uid(),
-        of.gid(),
+        metadata.ino(),
+        metadata.len(),
+        metadata.mtime(),
+        metadata.mtime_nsec(),
+        metadata.mode(),
+        metadata.uid(),
+        metadata.gid(),
     );
     (Some(stamp), Some(file))
 }
@@ -95,22 +95,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_file_at_the_path_is_seen_with_its_bytes() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("database");
+    fn detects_replaced_and_removed_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("database");
         std::fs::write(&path, "old").unwrap();
-        let (_, first) = look(&path);
-        let aside = place.path().join("aside");
-        std::fs::write(&aside, "new").unwrap();
-        let (before, _) = look(&path);
-        std::fs::rename(&aside, &path).unwrap();
-        let (after, second) = look(&path);
+        let (_, first) = inspect(&path);
+        let replacement = dir.path().join("aside");
+        std::fs::write(&replacement, "new").unwrap();
+        let (before, _) = inspect(&path);
+        std::fs::rename(&replacement, &path).unwrap();
+        let (after, second) = inspect(&path);
         assert_ne!(before, after);
         assert_ne!(
             process::digest(first.unwrap()).unwrap(),
             process::digest(second.unwrap()).unwrap()
         );
         std::fs::remove_file(&path).unwrap();
-        assert!(look(&path).0.is_none());
+        assert!(inspect(&path).0.is_none());
     }
 }

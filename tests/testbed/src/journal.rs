@@ -16,14 +16,14 @@ use super::error::Error;
 use super::passes::StepFact;
 
 /// The number of records to request at a time.
-const PAGE: usize = 500;
-const PATIENCE: Duration = Duration::from_secs(10);
+const PAGE_SIZE: usize = 500;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The fields of a journal record that tests use.
 #[derive(Debug, Clone)]
 pub struct Record {
     /// The log index, and the record's ordinal within that entry.
-    pub place: (u64, u32),
+    pub position: (u64, u32),
     pub term: u64,
     /// When the leader proposed the entry, in Unix milliseconds.
     pub at_ms: u64,
@@ -54,16 +54,16 @@ impl Journal {
     }
 
     /// Fetches all new records, and returns the number of records before the call.
-    pub async fn read_on(&mut self) -> Result<usize, Error> {
-        let had = self.records.len();
+    pub async fn fetch_new(&mut self) -> Result<usize, Error> {
+        let previous_len = self.records.len();
         loop {
             let page = self.page().await?;
-            let full = page.len() >= PAGE;
+            let full = page.len() >= PAGE_SIZE;
             for record in page {
-                self.take_in(record);
+                self.append(record);
             }
             if !full {
-                return Ok(had);
+                return Ok(previous_len);
             }
         }
     }
@@ -98,7 +98,7 @@ impl Journal {
     }
 
     /// Formats a record as a progress line, or returns `None` if it is not worth showing.
-    pub fn line(&self, record: &Record) -> Option<String> {
+    pub fn format_record(&self, record: &Record) -> Option<String> {
         if let Some(fact) = self.step(record) {
             let role = if fact.leader { "leader" } else { "follower" };
             let why = match &record.fact {
@@ -148,14 +148,14 @@ impl Journal {
     }
 
     async fn page(&self) -> Result<Vec<Record>, Error> {
-        let after = self.records.last().map(|last| last.place);
+        let after = self.records.last().map(|last| last.position);
         let after = after.map(|(index, ordinal)| format!("&cursor={index}.{ordinal}"));
-        let path = format!("/journal?limit={PAGE}{}", after.unwrap_or_default());
-        let page: journal::Journal = api::read(self.api.get(&path, PATIENCE).await?)?;
-        page.records.into_iter().map(read).collect()
+        let path = format!("/journal?limit={PAGE_SIZE}{}", after.unwrap_or_default());
+        let page: journal::Journal = api::parse(self.api.get(&path, REQUEST_TIMEOUT).await?)?;
+        page.records.into_iter().map(convert_record).collect()
     }
 
-    fn take_in(&mut self, record: Record) {
+    fn append(&mut self, record: Record) {
         match &record.fact {
             Fact::TermOpened { leader, .. } => {
                 self.leaders.insert(record.term, *leader);
@@ -169,12 +169,12 @@ impl Journal {
     }
 }
 
-fn read(record: journal::Record) -> Result<Record, Error> {
+fn convert_record(record: journal::Record) -> Result<Record, Error> {
     // The entry that forms the cluster has no timestamp, because the log's clock starts after it.
     let at = record.at.as_deref().map(unix_ms).transpose()?;
-    let fact = record.fact.known();
+    let fact = record.fact.to_fact();
     Ok(Record {
-        place: (record.index, record.ordinal),
+        position: (record.index, record.ordinal),
         term: record.term,
         at_ms: at.unwrap_or_default(),
         run_ms: record.run_ms,
@@ -190,5 +190,5 @@ fn unix_ms(text: &str) -> Result<u64, Error> {
 }
 
 fn is_step(status: &str) -> bool {
-    Step::OF_ROLL.iter().any(|step| step.name() == status)
+    Step::UPDATE_STEPS.iter().any(|step| step.name() == status)
 }

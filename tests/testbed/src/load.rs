@@ -21,10 +21,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::balancer::BACKEND_HEADER;
 use super::clock::Clock;
-use super::wire::{self, Link};
+use super::wire::{self, Connection};
 
 /// Longer than the balancer's timeouts, so that the balancer's error response reaches the client.
-pub(super) const LIMIT: Duration = Duration::from_secs(15);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How many of its latest writes a client keeps reading back.
 const RECENT: usize = 16;
@@ -34,7 +34,7 @@ pub const WRITE_EVERY: u64 = 2;
 
 /// The target and shape of the load.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct LoadConfig {
     pub balancer: SocketAddr,
     pub connections: u32,
     /// The total rate across all connections.
@@ -46,7 +46,7 @@ pub struct Plan {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum RequestKind {
     Read,
     Write,
 }
@@ -64,9 +64,9 @@ pub enum Outcome {
 
 /// One request as its client saw it. Times are Unix microseconds.
 #[derive(Debug, Clone)]
-pub struct Sent {
+pub struct RequestRecord {
     pub connection: u32,
-    pub kind: Kind,
+    pub kind: RequestKind,
     pub start_us: u64,
     pub end_us: u64,
     /// The node that responded, if any.
@@ -86,7 +86,7 @@ pub struct Acknowledged {
 #[derive(Debug, Clone, Default)]
 pub struct Log {
     /// Sorted by start time.
-    pub sent: Vec<Sent>,
+    pub sent: Vec<RequestRecord>,
     pub acknowledged: Vec<Acknowledged>,
 }
 
@@ -105,13 +105,13 @@ struct Counts {
 }
 
 impl Load {
-    pub fn start(plan: &Plan, clock: Clock) -> Self {
+    pub fn start(config: &LoadConfig, clock: Clock) -> Self {
         let counts = Arc::new(Counts::default());
         let stop = CancellationToken::new();
         let mut clients = JoinSet::new();
-        for connection in 0..plan.connections {
+        for connection in 0..config.connections {
             let client = Client {
-                plan: plan.clone(),
+                config: config.clone(),
                 connection,
                 clock,
                 link: None,
@@ -151,12 +151,12 @@ impl Load {
     }
 }
 
-impl fmt::Display for Sent {
+impl fmt::Display for RequestRecord {
     /// Formats the request as one line of the request log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match self.kind {
-            Kind::Read => "read",
-            Kind::Write => "write",
+            RequestKind::Read => "read",
+            RequestKind::Write => "write",
         };
         let backend = self.backend.as_deref().unwrap_or("-");
         write!(
@@ -172,10 +172,10 @@ impl fmt::Display for Sent {
 }
 
 struct Client {
-    plan: Plan,
+    config: LoadConfig,
     connection: u32,
     clock: Clock,
-    link: Option<Link>,
+    link: Option<Connection>,
     recent: VecDeque<Acknowledged>,
     counts: Arc<Counts>,
     log: Log,
@@ -183,7 +183,8 @@ struct Client {
 
 impl Client {
     async fn run(mut self, stop: CancellationToken) -> Log {
-        let rate = f64::from(self.plan.rate_per_s.max(1)) / f64::from(self.plan.connections.max(1));
+        let rate =
+            f64::from(self.config.rate_per_s.max(1)) / f64::from(self.config.connections.max(1));
         // Missed ticks fire in a burst, so a slow response does not lower the average rate.
         let mut ticks = tokio::time::interval(Duration::from_secs_f64(1.0 / rate));
         let mut number = 0;
@@ -195,7 +196,7 @@ impl Client {
             }
             number += 1;
             match self.recent.front().cloned() {
-                Some(write) if number % self.plan.write_every != 0 => {
+                Some(write) if number % self.config.write_every != 0 => {
                     self.recent.rotate_left(1);
                     self.read(write).await;
                 }
@@ -205,17 +206,17 @@ impl Client {
     }
 
     async fn write(&mut self, number: u64) {
-        let key = format!("{}-{}-{number}", self.plan.prefix, self.connection);
+        let key = format!("{}-{}-{number}", self.config.prefix, self.connection);
         let value = format!("{key} written at {}", self.clock.now_us());
         let body = json!({ "key": key, "value": value }).to_string();
         let start_us = self.clock.now_us();
-        let answer = self.send("POST", "/api/v1/kv/keys", body).await;
-        let backend = answer.as_ref().ok().and_then(backend_of);
-        let outcome = match (answer, &backend) {
+        let response = self.send("POST", "/api/v1/kv/keys", body).await;
+        let backend = response.as_ref().ok().and_then(backend_of);
+        let outcome = match (response, &backend) {
             (Err(error), _) => Outcome::Failed {
                 why: error.to_string(),
             },
-            (Ok(answer), Some(backend)) if answer.status() == StatusCode::OK => {
+            (Ok(response), Some(backend)) if response.status() == StatusCode::OK => {
                 let write = Acknowledged {
                     backend: backend.clone(),
                     key,
@@ -228,9 +229,9 @@ impl Client {
                 self.log.acknowledged.push(write);
                 Outcome::Done { status: 200 }
             }
-            (Ok(answer), _) => unexpected(&answer),
+            (Ok(response), _) => unexpected(&response),
         };
-        self.note(Kind::Write, start_us, backend, outcome);
+        self.log_request(RequestKind::Write, start_us, backend, outcome);
     }
 
     /// Reads an earlier write. A 404 is correct if the request reaches a different node than the
@@ -238,34 +239,46 @@ impl Client {
     async fn read(&mut self, write: Acknowledged) {
         let start_us = self.clock.now_us();
         let path = format!("/api/v1/kv/keys/{}", write.key);
-        let answer = self.send("GET", &path, String::new()).await;
-        let backend = answer.as_ref().ok().and_then(backend_of);
-        let own = backend.as_ref() == Some(&write.backend);
-        let outcome = match answer {
+        let response = self.send("GET", &path, String::new()).await;
+        let backend = response.as_ref().ok().and_then(backend_of);
+        let same_backend = backend.as_ref() == Some(&write.backend);
+        let outcome = match response {
             Err(error) => Outcome::Failed {
                 why: error.to_string(),
             },
-            Ok(answer) if answer.status() == StatusCode::OK => match value_of(answer.body()) {
-                Some(value) if value == write.value => Outcome::Done { status: 200 },
-                found => Outcome::Failed {
-                    why: format!("{} reads as {found:?}", write.key),
-                },
-            },
-            Ok(answer) if answer.status() == StatusCode::NOT_FOUND && backend.is_some() && !own => {
+            Ok(response) if response.status() == StatusCode::OK => {
+                match value_of(response.body()) {
+                    Some(value) if value == write.value => Outcome::Done { status: 200 },
+                    found => Outcome::Failed {
+                        why: format!("{} reads as {found:?}", write.key),
+                    },
+                }
+            }
+            Ok(response)
+                if response.status() == StatusCode::NOT_FOUND
+                    && backend.is_some()
+                    && !same_backend =>
+            {
                 Outcome::Done { status: 404 }
             }
-            Ok(answer) => unexpected(&answer),
+            Ok(response) => unexpected(&response),
         };
-        self.note(Kind::Read, start_us, backend, outcome);
+        self.log_request(RequestKind::Read, start_us, backend, outcome);
     }
 
-    fn note(&mut self, kind: Kind, start_us: u64, backend: Option<String>, outcome: Outcome) {
+    fn log_request(
+        &mut self,
+        kind: RequestKind,
+        start_us: u64,
+        backend: Option<String>,
+        outcome: Outcome,
+    ) {
         let (connection, end_us) = (self.connection, self.clock.now_us());
         if matches!(outcome, Outcome::Failed { .. }) {
             self.counts.failed.fetch_add(1, Ordering::Relaxed);
         }
         self.counts.sent.fetch_add(1, Ordering::Relaxed);
-        self.log.sent.push(Sent {
+        self.log.sent.push(RequestRecord {
             connection,
             kind,
             start_us,
@@ -283,7 +296,7 @@ impl Client {
         path: &str,
         body: String,
     ) -> Result<Response<Bytes>, wire::Error> {
-        let to = self.plan.balancer.to_string();
+        let to = self.config.balancer.to_string();
         let request = Request::builder()
             .method(method)
             .uri(path)
@@ -296,16 +309,16 @@ impl Client {
             })?;
         let mut link = match self.link.take() {
             Some(link) if link.is_open() => link,
-            _ => Link::connect(&to, LIMIT).await?,
+            _ => Connection::connect(&to, REQUEST_TIMEOUT).await?,
         };
-        let answer = link.exchange(request, LIMIT).await?;
+        let response = link.send(request, REQUEST_TIMEOUT).await?;
         self.link = Some(link);
-        Ok(answer)
+        Ok(response)
     }
 }
 
-fn backend_of(answer: &Response<Bytes>) -> Option<String> {
-    answer
+fn backend_of(response: &Response<Bytes>) -> Option<String> {
+    response
         .headers()
         .get(BACKEND_HEADER)?
         .to_str()
@@ -319,9 +332,9 @@ pub(super) fn value_of(body: &Bytes) -> Option<String> {
     body.get("value")?.as_str().map(str::to_owned)
 }
 
-fn unexpected(answer: &Response<Bytes>) -> Outcome {
-    let body = String::from_utf8_lossy(answer.body());
+fn unexpected(response: &Response<Bytes>) -> Outcome {
+    let body = String::from_utf8_lossy(response.body());
     Outcome::Failed {
-        why: format!("HTTP {}: {}", answer.status().as_u16(), body.trim_end()),
+        why: format!("HTTP {}: {}", response.status().as_u16(), body.trim_end()),
     }
 }

@@ -14,13 +14,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::clock::Clock;
-use super::process::{self, Life, Scanner};
-use super::record::{Change, Health, Process, Record};
+use super::process::{self, ProcessInstance, Scanner};
+use super::record::{Health, HealthChange, Observations, Process};
 use super::wire;
 
 /// How often known processes are checked. Each check is one small read, and the interval bounds how
 /// late an exit is noticed.
-const ALIVE_EVERY: Duration = Duration::from_millis(5);
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The whole process list is scanned for new processes once in this many checks.
 const SCAN_EVERY: u32 = 3;
@@ -30,8 +30,8 @@ const SCAN_EVERY: u32 = 3;
 ///
 /// Probes run at most twice as often as a drain checks for open connections, so the drain finds
 /// moments without one of ours.
-const HEALTH_EVERY: Duration = Duration::from_millis(50);
-const HEALTH_LIMIT: Duration = Duration::from_millis(1_000);
+const HEALTH_INTERVAL: Duration = Duration::from_millis(50);
+const HEALTH_TIMEOUT: Duration = Duration::from_millis(1_000);
 const HEALTH_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// A database to watch.
@@ -46,27 +46,27 @@ pub struct Database {
 /// A running observer. Dropping it stops the observation.
 #[derive(Debug)]
 pub struct Observer {
-    record: Arc<Mutex<Record>>,
+    observations: Arc<Mutex<Observations>>,
     /// Dropping it stops the scanning thread.
     stop: Option<Sender<()>>,
     scanning: Option<thread::JoinHandle<()>>,
-    asking: Vec<JoinHandle<()>>,
+    health_tasks: Vec<JoinHandle<()>>,
 }
 
 impl Observer {
     pub fn start(databases: Vec<Database>, clock: Clock) -> std::io::Result<Self> {
-        let record = Arc::new(Mutex::new(Record::default()));
+        let observations = Arc::new(Mutex::new(Observations::default()));
         let (stop, stopped) = channel();
-        let asking = databases
+        let health_tasks = databases
             .iter()
             .map(|database| {
                 let (name, address) = (database.name.clone(), database.address.clone());
-                tokio::spawn(ask(name, address, clock, Arc::clone(&record)))
+                tokio::spawn(poll_health(name, address, clock, Arc::clone(&observations)))
             })
             .collect();
-        let watch = Watch {
+        let watch = ProcessWatcher {
             clock,
-            record: Arc::clone(&record),
+            observations: Arc::clone(&observations),
             stopped,
         };
         // Use a thread, because a task on a busy runtime would leave gaps in the observations.
@@ -74,45 +74,45 @@ impl Observer {
             .name("observer".to_owned())
             .spawn(move || watch.run(&databases))?;
         Ok(Self {
-            record,
+            observations,
             stop: Some(stop),
             scanning: Some(scanning),
-            asking,
+            health_tasks,
         })
     }
 
     /// Returns a copy of the observations so far.
-    pub fn record(&self) -> Record {
-        lock(&self.record).clone()
+    pub fn observations(&self) -> Observations {
+        lock(&self.observations).clone()
     }
 
     /// Stops observing, waits for pending digests and returns the observations.
-    pub async fn finish(mut self) -> Record {
+    pub async fn finish(mut self) -> Observations {
         self.stop = None;
         if let Some(scanning) = self.scanning.take() {
             // If the thread panicked, the observations end early, which shows in their scan count.
             let _ = tokio::task::spawn_blocking(move || scanning.join()).await;
         }
-        self.record()
+        self.observations()
     }
 }
 
 impl Drop for Observer {
     fn drop(&mut self) {
         self.stop = None;
-        for task in &self.asking {
+        for task in &self.health_tasks {
             task.abort();
         }
     }
 }
 
-struct Watch {
+struct ProcessWatcher {
     clock: Clock,
-    record: Arc<Mutex<Record>>,
+    observations: Arc<Mutex<Observations>>,
     stopped: Receiver<()>,
 }
 
-impl Watch {
+impl ProcessWatcher {
     fn run(&self, databases: &[Database]) {
         let mut scanner = Scanner::new(
             databases
@@ -120,34 +120,34 @@ impl Watch {
                 .map(|database| database.data_dir.clone())
                 .collect(),
         );
-        let mut alive: BTreeMap<Life, usize> = BTreeMap::new();
+        let mut alive: BTreeMap<ProcessInstance, usize> = BTreeMap::new();
         let mut hashing = Vec::new();
         let mut last_scan_ms = None;
-        for look in 0_u32.. {
-            alive.retain(|life, index| {
-                let lives = process::life(life.pid) == Some(*life);
-                if !lives {
-                    self.ended(*index);
+        for tick in 0_u32.. {
+            alive.retain(|instance, index| {
+                let is_alive = process::instance(instance.pid) == Some(*instance);
+                if !is_alive {
+                    self.record_exit(*index);
                 }
-                lives
+                is_alive
             });
-            if look % SCAN_EVERY == 0
+            if tick % SCAN_EVERY == 0
                 && let Ok(found) = scanner.scan(self.clock.now_ms())
             {
                 let now_ms = self.clock.now_ms();
-                self.scanned(now_ms - last_scan_ms.replace(now_ms).unwrap_or(now_ms));
-                for (database, life) in found {
+                self.record_scan(now_ms - last_scan_ms.replace(now_ms).unwrap_or(now_ms));
+                for (database, instance) in found {
                     let Some(database) = databases.get(database) else {
                         continue;
                     };
-                    alive.entry(life).or_insert_with(|| {
-                        let (index, thread) = self.began(&database.name, life);
+                    alive.entry(instance).or_insert_with(|| {
+                        let (index, thread) = self.record_start(&database.name, instance);
                         hashing.extend(thread);
                         index
                     });
                 }
             }
-            if self.stopped.recv_timeout(ALIVE_EVERY) != Err(RecvTimeoutError::Timeout) {
+            if self.stopped.recv_timeout(LIVENESS_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                 break;
             }
         }
@@ -159,24 +159,28 @@ impl Watch {
 
     /// Records a new process. Opens its executable immediately, because the process may exit soon,
     /// and hashes it on another thread.
-    fn began(&self, database: &str, life: Life) -> (usize, Option<thread::JoinHandle<()>>) {
-        let executable = process::open_executable(life.pid);
+    fn record_start(
+        &self,
+        database: &str,
+        instance: ProcessInstance,
+    ) -> (usize, Option<thread::JoinHandle<()>>) {
+        let executable = process::open_executable(instance.pid);
         let index = {
-            let mut record = lock(&self.record);
-            record.processes.push(Process {
+            let mut observations = lock(&self.observations);
+            observations.processes.push(Process {
                 database: database.to_owned(),
-                life,
-                started_at_ms: self.clock.at_boot_ms(process::start_boot_us(life)),
+                instance,
+                started_at_ms: self.clock.at_boot_ms(process::start_boot_us(instance)),
                 ended_at_ms: None,
                 digest: None,
             });
-            record.processes.len() - 1
+            observations.processes.len() - 1
         };
-        let record = Arc::clone(&self.record);
+        let observations = Arc::clone(&self.observations);
         let thread = executable.ok().map(|file| {
             thread::spawn(move || {
                 let digest = process::digest(file).ok();
-                if let Some(process) = lock(&record).processes.get_mut(index) {
+                if let Some(process) = lock(&observations).processes.get_mut(index) {
                     process.digest = digest;
                 }
             })
@@ -184,65 +188,70 @@ impl Watch {
         (index, thread)
     }
 
-    fn ended(&self, index: usize) {
+    fn record_exit(&self, index: usize) {
         let now_ms = self.clock.now_ms();
-        if let Some(process) = lock(&self.record).processes.get_mut(index) {
+        if let Some(process) = lock(&self.observations).processes.get_mut(index) {
             process.ended_at_ms = Some(now_ms);
         }
     }
 
-    fn scanned(&self, gap_ms: u64) {
-        let mut record = lock(&self.record);
-        record.scans += 1;
-        record.scan_gap_ms_max = record.scan_gap_ms_max.max(gap_ms);
+    fn record_scan(&self, gap_ms: u64) {
+        let mut observations = lock(&self.observations);
+        observations.scans += 1;
+        observations.scan_gap_ms_max = observations.scan_gap_ms_max.max(gap_ms);
     }
 }
 
 /// Polls one database's health and records the changes. Each probe uses a new connection, because a
 /// drain would wait for a persistent one as if it were a client.
-async fn ask(database: String, address: String, clock: Clock, record: Arc<Mutex<Record>>) {
+async fn poll_health(
+    database: String,
+    address: String,
+    clock: Clock,
+    observations: Arc<Mutex<Observations>>,
+) {
     let mut last = None;
     loop {
-        let asked = Instant::now();
-        let health = match wire::get(&address, "/health", HEALTH_LIMIT).await {
-            Ok((status, body)) => judge(status, &body),
-            Err(_) => Health::Silent,
+        let started = Instant::now();
+        let health = match wire::get(&address, "/health", HEALTH_TIMEOUT).await {
+            Ok((status, body)) => parse_health(status, &body),
+            Err(_) => Health::Unreachable,
         };
         if last.as_ref() != Some(&health) {
             last = Some(health.clone());
-            let mut record = lock(&record);
+            let mut observations = lock(&observations);
             // Read the time under the lock, so that the changes of all databases stay in
             // chronological order.
             let at_ms = clock.now_ms();
-            record.changes.push(Change {
+            observations.changes.push(HealthChange {
                 at_ms,
                 database: database.clone(),
                 health,
             });
         }
-        let took = asked.elapsed();
-        sleep(took.clamp(HEALTH_EVERY, HEALTH_PAUSE_MAX)).await;
+        let elapsed = started.elapsed();
+        sleep(elapsed.clamp(HEALTH_INTERVAL, HEALTH_PAUSE_MAX)).await;
     }
 }
 
-fn judge(status: StatusCode, body: &[u8]) -> Health {
-    let answer: Value = serde_json::from_slice(body).unwrap_or_default();
-    let text = |field: &str| answer.get(field).and_then(Value::as_str);
+fn parse_health(status: StatusCode, body: &[u8]) -> Health {
+    let json: Value = serde_json::from_slice(body).unwrap_or_default();
+    let text = |field: &str| json.get(field).and_then(Value::as_str);
     match (status, text("status"), text("version")) {
         (StatusCode::OK, Some("healthy"), Some(version)) => Health::Healthy {
             version: version.to_owned(),
         },
         _ => {
             let body: String = String::from_utf8_lossy(body).chars().take(80).collect();
-            Health::Sick {
-                answer: format!("{} {body}", status.as_u16()),
+            Health::Unhealthy {
+                response: format!("{} {body}", status.as_u16()),
             }
         }
     }
 }
 
-fn lock(record: &Mutex<Record>) -> MutexGuard<'_, Record> {
-    record.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(observations: &Mutex<Observations>) -> MutexGuard<'_, Observations> {
+    observations.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -250,10 +259,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_complete_healthy_answer_is_healthy() {
+    fn only_complete_healthy_response_is_healthy() {
         let healthy = br#"{"status":"healthy","version":"1.0.0"}"#;
         assert_eq!(
-            judge(StatusCode::OK, healthy),
+            parse_health(StatusCode::OK, healthy),
             Health::Healthy {
                 version: "1.0.0".to_owned()
             }
@@ -268,7 +277,7 @@ mod tests {
             ),
         ] {
             assert!(
-                matches!(judge(status, body), Health::Sick { .. }),
+                matches!(parse_health(status, body), Health::Unhealthy { .. }),
                 "{status}"
             );
         }

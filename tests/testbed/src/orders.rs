@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_api::plans::PlanWritten;
+use aegis_updates_api::plans::PlanWriteResponse;
 use aegis_updates_core::base::ids::PlanId;
 use serde_json::{Value, json};
 
@@ -11,32 +11,32 @@ use super::error::Error;
 use super::wait::wait_for;
 
 /// Safety checks normally pass within seconds. The rest is slack for a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Api {
     /// Creates a plan and executes it, retrying while a safety check blocks it. `key` is the
     /// idempotency key.
-    pub async fn begin_plan(&self, body: &Value, key: &str) -> Result<PlanId, Error> {
-        let plan = named(self.post("/plan", body, key, PATIENCE).await?)?;
+    pub async fn start_plan(&self, body: &Value, key: &str) -> Result<PlanId, Error> {
+        let plan = plan_id(self.post("/plan", body, key, START_TIMEOUT).await?)?;
         let mut tries = 0;
-        wait_for(PATIENCE, "the plan is executed", async || {
+        wait_for(START_TIMEOUT, "the plan is executed", async || {
             tries += 1;
             let key = format!("{key}-execute-{tries}");
             let body = json!({ "plan_id": plan });
-            self.post("/execute", &body, &key, PATIENCE).await.ok()
+            self.post("/execute", &body, &key, START_TIMEOUT).await.ok()
         })
         .await?;
         Ok(plan)
     }
 
     /// Starts a rollback of a finished plan, and returns the ID of the rollback plan.
-    pub async fn begin_rollback(&self, plan: PlanId, key: &str) -> Result<PlanId, Error> {
+    pub async fn start_rollback(&self, plan: PlanId, key: &str) -> Result<PlanId, Error> {
         let path = format!("/plans/{plan}/rollback");
-        named(self.post(&path, &json!({}), key, PATIENCE).await?)
+        plan_id(self.post(&path, &json!({}), key, START_TIMEOUT).await?)
     }
 }
 
-fn named(created: Value) -> Result<PlanId, Error> {
-    let created: PlanWritten = api::read(created)?;
+fn plan_id(created: Value) -> Result<PlanId, Error> {
+    let created: PlanWriteResponse = api::parse(created)?;
     Ok(created.plan.id())
 }

@@ -27,7 +27,7 @@ pub struct Origin {
 }
 
 #[derive(Clone)]
-struct Served {
+struct ServerState {
     directory: PathBuf,
     sent: Arc<AtomicU64>,
     held: watch::Receiver<Option<String>>,
@@ -35,21 +35,21 @@ struct Served {
 
 impl Origin {
     pub async fn start(address: SocketAddr, directory: PathBuf) -> Result<Self, Error> {
-        let at = |doing| Error::at(doing, address);
+        let at = |doing| Error::io(doing, address);
         std::fs::create_dir_all(&directory)
-            .map_err(Error::at("create the directory", directory.display()))?;
+            .map_err(Error::io("create the directory", directory.display()))?;
         let listener = TcpListener::bind(address)
             .await
             .map_err(at("listen for downloads on"))?;
         let sent = Arc::new(AtomicU64::new(0));
         let (held, holding) = watch::channel(None);
-        let served = Served {
+        let served = ServerState {
             directory: directory.clone(),
             sent: sent.clone(),
             held: holding,
         };
         let router = Router::new()
-            .route("/{*name}", get(file))
+            .route("/{*name}", get(serve_file))
             .with_state(served);
         let server = tokio::spawn(async move {
             // The server runs until this task is aborted.
@@ -79,7 +79,7 @@ impl Origin {
     }
 
     /// Blocks downloads of files whose name contains `part`. `None` releases them.
-    pub fn hold(&self, part: Option<&str>) {
+    pub fn block_downloads(&self, part: Option<&str>) {
         self.held.send_replace(part.map(str::to_owned));
     }
 
@@ -98,9 +98,9 @@ impl Drop for Origin {
 }
 
 /// Serves one file. Paths that could leave the directory get a 404.
-async fn file(
+async fn serve_file(
     method: Method,
-    State(mut served): State<Served>,
+    State(mut served): State<ServerState>,
     Path(name): Path<String>,
 ) -> Result<Vec<u8>, StatusCode> {
     let plain = |part: &str| !part.contains('\0') && !["", "..", "."].contains(&part);

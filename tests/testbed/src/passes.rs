@@ -5,7 +5,7 @@
 //! Step durations come from the journal. The observer's process times separate the overhead of
 //! aegis-updates from the time that the database takes.
 
-use super::record::{Process, Record};
+use super::record::{Observations, Process};
 
 /// A journal event in which a node entered a step or status.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct StepFact {
 
 /// One update or rollback of one node, from its first disruptive step to its result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pass {
+pub struct NodeUpdate {
     pub node: String,
     pub term: u64,
     pub leader: bool,
@@ -36,31 +36,31 @@ pub struct Pass {
 /// The time that aegis-updates itself adds to a node update. It excludes configured waits and the
 /// time that the database takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Own {
+pub struct Overhead {
     /// From the end of the previous update to this one's drain: the decision, any leadership
     /// transfer, the grant and the permit.
-    pub take_ms: u64,
+    pub scheduling_ms: u64,
     /// The time in `Flushing`, `BackingUp` and `Swapping`.
     pub files_ms: u64,
     /// From the exit of the old process to the start of the new one.
-    pub gap_ms: u64,
+    pub stop_to_start_ms: u64,
     /// From the start of the new process until `Verifying` is entered.
-    pub notice_ms: u64,
+    pub detection_ms: u64,
 }
 
-const BEFORE: [&str; 3] = ["Pending", "Staging", "Staged"];
-const ENDS: [&str; 5] = [
+const BEFORE_GRANT: [&str; 3] = ["Pending", "Staging", "Staged"];
+const RESULTS: [&str; 5] = [
     "Updated",
     "RolledBack",
     "Failed",
     "NeedsOperator",
     "Skipped",
 ];
-const TAKEN: &str = "Granted";
+const GRANTED: &str = "Granted";
 const ROLLBACK: &str = "RollingBack";
-const FIRST: &str = "Draining";
+const DRAINING: &str = "Draining";
 
-impl Pass {
+impl NodeUpdate {
     /// Returns the total time spent in `step`, or `None` if the update never completed that step.
     pub fn duration_ms(&self, step: &str) -> Option<u64> {
         let visits: Vec<u64> = self
@@ -95,29 +95,29 @@ impl Pass {
 }
 
 /// Groups step events into node updates, ordered by start time.
-pub fn passes(facts: &[StepFact]) -> Vec<Pass> {
+pub fn node_updates(facts: &[StepFact]) -> Vec<NodeUpdate> {
     let mut facts: Vec<&StepFact> = facts.iter().collect();
     facts.sort_by_key(|fact| fact.at_ms);
-    let mut passes: Vec<Pass> = Vec::new();
+    let mut node_updates: Vec<NodeUpdate> = Vec::new();
     for fact in facts {
-        let open = passes
+        let open = node_updates
             .iter_mut()
             .rev()
-            .find(|pass| pass.node == fact.node && pass.end_ms.is_none());
+            .find(|update| update.node == fact.node && update.end_ms.is_none());
         match open {
-            Some(pass) if !begins_anew(pass, fact) => {
-                pass.steps.push((fact.step.clone(), fact.at_ms));
-                if ends(&fact.step) {
-                    pass.end_ms = Some(fact.at_ms);
+            Some(update) if !starts_new_update(update, fact) => {
+                update.steps.push((fact.step.clone(), fact.at_ms));
+                if ends_update(&fact.step) {
+                    update.end_ms = Some(fact.at_ms);
                 }
             }
             // A result without an open update belongs to a node that needed no work.
-            None if ends(&fact.step) => {}
+            None if ends_update(&fact.step) => {}
             open => {
-                if let Some(pass) = open {
-                    pass.end_ms = Some(fact.at_ms);
+                if let Some(update) = open {
+                    update.end_ms = Some(fact.at_ms);
                 }
-                passes.push(Pass {
+                node_updates.push(NodeUpdate {
                     node: fact.node.clone(),
                     term: fact.term,
                     leader: fact.leader,
@@ -128,7 +128,7 @@ pub fn passes(facts: &[StepFact]) -> Vec<Pass> {
             }
         }
     }
-    passes
+    node_updates
 }
 
 /// Returns the time from the first `Staging` to the first `Staged` for each node that staged,
@@ -152,65 +152,73 @@ pub fn staging_ms(facts: &[StepFact]) -> Vec<(String, u64)> {
 
 /// Returns the overhead of the update at `index`, or `None` if it has not ended or did not restart
 /// the database.
-pub fn own_time(passes: &[Pass], index: usize, seen: &Record) -> Option<Own> {
-    let pass = passes.get(index)?;
-    let end_ms = pass.end_ms?;
-    let (old_end_ms, new) = restart(seen, &pass.node, pass.begin_ms, end_ms)?;
-    let ended_before = passes
+pub fn overhead(
+    node_updates: &[NodeUpdate],
+    index: usize,
+    observations: &Observations,
+) -> Option<Overhead> {
+    let update = node_updates.get(index)?;
+    let end_ms = update.end_ms?;
+    let (old_end_ms, new) = find_restart(observations, &update.node, update.begin_ms, end_ms)?;
+    let ended_before = node_updates
         .iter()
         .filter_map(|other| other.end_ms)
-        .filter(|end| *end <= pass.begin_ms)
+        .filter(|end| *end <= update.begin_ms)
         .max();
     let files = ["Flushing", "BackingUp", "Swapping"];
-    let waiting = [TAKEN, ROLLBACK];
-    Some(Own {
-        take_ms: ended_before.map_or(0, |end| pass.begin_ms - end)
+    let waiting = [GRANTED, ROLLBACK];
+    Some(Overhead {
+        scheduling_ms: ended_before.map_or(0, |end| update.begin_ms - end)
             + waiting
                 .iter()
-                .filter_map(|step| pass.duration_ms(step))
+                .filter_map(|step| update.duration_ms(step))
                 .sum::<u64>(),
-        files_ms: files.iter().filter_map(|step| pass.duration_ms(step)).sum(),
-        gap_ms: new.started_at_ms.saturating_sub(old_end_ms),
-        notice_ms: pass
+        files_ms: files
+            .iter()
+            .filter_map(|step| update.duration_ms(step))
+            .sum(),
+        stop_to_start_ms: new.started_at_ms.saturating_sub(old_end_ms),
+        detection_ms: update
             .entered_ms("Verifying")
             .map_or(0, |at_ms| at_ms.saturating_sub(new.started_at_ms)),
     })
 }
 
-impl Own {
+impl Overhead {
     pub fn total_ms(&self) -> u64 {
-        self.take_ms + self.files_ms + self.gap_ms + self.notice_ms
+        self.scheduling_ms + self.files_ms + self.stop_to_start_ms + self.detection_ms
     }
 }
 
 /// Returns whether `step` ends an update. A status from before the grant does too, because it means
 /// that the update was reverted.
-fn ends(step: &str) -> bool {
-    ENDS.contains(&step) || BEFORE.contains(&step)
+fn ends_update(step: &str) -> bool {
+    RESULTS.contains(&step) || BEFORE_GRANT.contains(&step)
 }
 
 /// Returns whether `fact` starts a new update instead of continuing `open`.
 ///
 /// A grant starts an update, and the drain that follows belongs to it. Any other drain starts a new
 /// update, because it implies a grant that is missing from the events.
-fn begins_anew(open: &Pass, fact: &StepFact) -> bool {
+fn starts_new_update(open: &NodeUpdate, fact: &StepFact) -> bool {
     match fact.step.as_str() {
-        TAKEN | ROLLBACK => open.last_step() != fact.step,
-        FIRST => ![TAKEN, ROLLBACK, FIRST].contains(&open.last_step()),
+        GRANTED | ROLLBACK => open.last_step() != fact.step,
+        DRAINING => ![GRANTED, ROLLBACK, DRAINING].contains(&open.last_step()),
         _ => false,
     }
 }
 
 /// Returns the exit time of the process that was stopped in the interval, and the process that
 /// replaced it.
-fn restart<'a>(
-    seen: &'a Record,
+fn find_restart<'a>(
+    observations: &'a Observations,
     node: &str,
     from_ms: u64,
     to_ms: u64,
 ) -> Option<(u64, &'a Process)> {
     let of_node = || {
-        seen.processes
+        observations
+            .processes
             .iter()
             .filter(|process| process.database == node)
     };
@@ -227,7 +235,7 @@ fn restart<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::process::Life;
+    use super::super::process::ProcessInstance;
     use super::*;
 
     fn facts(rows: &[(u64, &str, &str)]) -> Vec<StepFact> {
@@ -243,13 +251,13 @@ mod tests {
     }
 
     fn process(pid: u32, started_at_ms: u64, ended_at_ms: Option<u64>) -> Process {
-        let life = Life {
+        let life = ProcessInstance {
             pid,
             start_ticks: started_at_ms / 10,
         };
         Process {
             database: "n1".to_owned(),
-            life,
+            instance: life,
             started_at_ms,
             ended_at_ms,
             digest: None,
@@ -257,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_roll_and_a_rollback_are_two_passes() {
+    fn update_and_rollback_are_grouped_separately() {
         let facts = facts(&[
             (1, "n1", "Staged"),
             (9, "n1", "Granted"),
@@ -269,18 +277,26 @@ mod tests {
             (60, "n1", "RolledBack"),
             (70, "n2", "Updated"),
         ]);
-        let passes = passes(&facts);
-        assert_eq!(passes.len(), 2, "{passes:?}");
+        let node_updates = node_updates(&facts);
+        assert_eq!(node_updates.len(), 2, "{node_updates:?}");
         assert_eq!(
-            (passes[0].begin_ms, passes[0].end_ms, passes[0].last_step()),
+            (
+                node_updates[0].begin_ms,
+                node_updates[0].end_ms,
+                node_updates[0].last_step()
+            ),
             (9, Some(30), "Failed")
         );
         assert_eq!(
-            (passes[1].begin_ms, passes[1].end_ms, passes[1].last_step()),
+            (
+                node_updates[1].begin_ms,
+                node_updates[1].end_ms,
+                node_updates[1].last_step()
+            ),
             (40, Some(60), "RolledBack")
         );
-        assert_eq!(passes[1].duration_ms("Draining"), Some(19));
-        assert!(passes[1].is_rollback() && !passes[0].is_rollback());
+        assert_eq!(node_updates[1].duration_ms("Draining"), Some(19));
+        assert!(node_updates[1].is_rollback() && !node_updates[0].is_rollback());
     }
 
     #[test]
@@ -296,34 +312,37 @@ mod tests {
     }
 
     #[test]
-    fn a_node_taken_again_begins_a_new_pass() {
+    fn second_drain_starts_new_update() {
         let facts = facts(&[
             (1, "n1", "Draining"),
             (2, "n1", "BackingUp"),
             (3, "n1", "Draining"),
         ]);
-        let passes = passes(&facts);
-        assert_eq!(passes.len(), 2, "{passes:?}");
-        assert_eq!((passes[0].end_ms, passes[1].end_ms), (Some(3), None));
+        let node_updates = node_updates(&facts);
+        assert_eq!(node_updates.len(), 2, "{node_updates:?}");
+        assert_eq!(
+            (node_updates[0].end_ms, node_updates[1].end_ms),
+            (Some(3), None)
+        );
     }
 
     #[test]
-    fn a_node_given_back_ends_its_pass() {
+    fn revert_ends_update() {
         let facts = facts(&[
             (1, "n1", "Granted"),
             (2, "n1", "Draining"),
             (5, "n1", "Staged"),
         ]);
-        let passes = passes(&facts);
-        assert_eq!(passes.len(), 1, "{passes:?}");
+        let node_updates = node_updates(&facts);
+        assert_eq!(node_updates.len(), 1, "{node_updates:?}");
         assert_eq!(
-            (passes[0].end_ms, passes[0].last_step()),
+            (node_updates[0].end_ms, node_updates[0].last_step()),
             (Some(5), "Staged")
         );
     }
 
     #[test]
-    fn own_time_leaves_out_what_is_the_databases() {
+    fn overhead_excludes_database_time() {
         let facts = facts(&[
             (500, "n2", "Draining"),
             (900, "n2", "Updated"),
@@ -336,21 +355,25 @@ mod tests {
             (4_000, "n1", "Verifying"),
             (9_000, "n1", "Updated"),
         ]);
-        let seen = Record {
+        let observations = Observations {
             processes: vec![process(1, 0, Some(3_900)), process(2, 3_930, None)],
-            ..Record::default()
+            ..Observations::default()
         };
-        let passes = passes(&facts);
-        let own = own_time(&passes, 1, &seen);
+        let node_updates = node_updates(&facts);
+        let measured = overhead(&node_updates, 1, &observations);
         assert_eq!(
-            own,
-            Some(Own {
-                take_ms: 100,
+            measured,
+            Some(Overhead {
+                scheduling_ms: 100,
                 files_ms: 15,
-                gap_ms: 30,
-                notice_ms: 70
+                stop_to_start_ms: 30,
+                detection_ms: 70
             })
         );
-        assert_eq!(own_time(&passes, 0, &seen), None, "n2 was not restarted");
+        assert_eq!(
+            overhead(&node_updates, 0, &observations),
+            None,
+            "n2 was not restarted"
+        );
     }
 }

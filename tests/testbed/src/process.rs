@@ -14,11 +14,11 @@ const SETTLED_AFTER_MS: u64 = 1_000;
 
 /// The subcommand of the built-in supervisor. Its command line may repeat the database's arguments,
 /// so it must be excluded.
-const PARENT_VERB: &str = "run-database";
+const SUPERVISOR_SUBCOMMAND: &str = "run-database";
 
 /// Identifies a process by PID and start time, because a PID alone can be reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Life {
+pub struct ProcessInstance {
     pub pid: u32,
     /// In clock ticks since boot.
     pub start_ticks: u64,
@@ -30,22 +30,22 @@ pub struct Scanner {
     data_dirs: Vec<PathBuf>,
     /// The PIDs that have not matched a watched directory, with the time at which each was first
     /// seen.
-    strangers: BTreeMap<u32, u64>,
+    unmatched: BTreeMap<u32, u64>,
 }
 
 impl Scanner {
     pub fn new(data_dirs: Vec<PathBuf>) -> Self {
         Self {
             data_dirs,
-            strangers: BTreeMap::new(),
+            unmatched: BTreeMap::new(),
         }
     }
 
     /// Returns every process that uses a watched directory, with that directory's index. Costs one
     /// directory listing, plus small reads for new and matching processes.
-    pub fn scan(&mut self, now_ms: u64) -> io::Result<Vec<(usize, Life)>> {
+    pub fn scan(&mut self, now_ms: u64) -> io::Result<Vec<(usize, ProcessInstance)>> {
         let mut found = Vec::new();
-        let mut strangers = BTreeMap::new();
+        let mut unmatched = BTreeMap::new();
         for entry in fs::read_dir("/proc")? {
             let Some(pid) = entry?
                 .file_name()
@@ -54,21 +54,21 @@ impl Scanner {
             else {
                 continue;
             };
-            let first_seen_ms = self.strangers.get(&pid).copied().unwrap_or(now_ms);
-            if self.strangers.contains_key(&pid)
+            let first_seen_ms = self.unmatched.get(&pid).copied().unwrap_or(now_ms);
+            if self.unmatched.contains_key(&pid)
                 && now_ms.saturating_sub(first_seen_ms) > SETTLED_AFTER_MS
             {
-                strangers.insert(pid, first_seen_ms);
+                unmatched.insert(pid, first_seen_ms);
                 continue;
             }
-            match (self.directory_of(pid), life(pid)) {
-                (Some(index), Some(life)) => found.push((index, life)),
+            match (self.directory_of(pid), instance(pid)) {
+                (Some(index), Some(instance)) => found.push((index, instance)),
                 _ => {
-                    strangers.insert(pid, first_seen_ms);
+                    unmatched.insert(pid, first_seen_ms);
                 }
             }
         }
-        self.strangers = strangers;
+        self.unmatched = unmatched;
         Ok(found)
     }
 
@@ -88,7 +88,7 @@ impl Scanner {
 }
 
 /// Returns the process that currently has this PID, or `None` if there is none or it is a zombie.
-pub fn life(pid: u32) -> Option<Life> {
+pub fn instance(pid: u32) -> Option<ProcessInstance> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name in parentheses can contain any character, so split at the last closing parenthesis.
     let (_, fields) = stat.rsplit_once(") ")?;
@@ -96,13 +96,13 @@ pub fn life(pid: u32) -> Option<Life> {
     let state = fields.next()?;
     // proc(5): the state is field 3, the start time is field 22.
     let start_ticks = fields.nth(18)?.parse().ok()?;
-    (!matches!(state, "Z" | "X")).then_some(Life { pid, start_ticks })
+    (!matches!(state, "Z" | "X")).then_some(ProcessInstance { pid, start_ticks })
 }
 
 /// Returns a process's start time in microseconds since boot. The resolution is one clock tick, 10
 /// ms on Linux.
-pub fn start_boot_us(life: Life) -> u64 {
-    life.start_ticks * 1_000_000 / rustix::param::clock_ticks_per_second()
+pub fn start_boot_us(instance: ProcessInstance) -> u64 {
+    instance.start_ticks * 1_000_000 / rustix::param::clock_ticks_per_second()
 }
 
 /// Opens a process's executable, even if its path has since been replaced or removed.
@@ -127,7 +127,7 @@ fn runs_on(arguments: &[&str], data_dir: &Path) -> bool {
             .iter()
             .any(|argument| argument.strip_prefix("--data-dir=").is_some_and(is_dir))
     };
-    (named || joined()) && arguments.get(1) != Some(&PARENT_VERB)
+    (named || joined()) && arguments.get(1) != Some(&SUPERVISOR_SUBCOMMAND)
 }
 
 #[cfg(test)]
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_line_names_its_data_directory() {
+    fn matches_data_directory_in_command_line() {
         let dir = Path::new("/data/n1");
         assert!(runs_on(&["node", "-p", "1", "-d", "/data/n1"], dir));
         assert!(runs_on(
@@ -159,10 +159,10 @@ mod tests {
     }
 
     #[test]
-    fn this_process_has_a_life_and_a_digest() {
+    fn reads_start_time_and_digest_of_current_process() {
         let pid = std::process::id();
-        let life = life(pid).expect("this process is alive");
-        assert!(start_boot_us(life) > 0);
+        let instance = instance(pid).expect("this process is alive");
+        assert!(start_boot_us(instance) > 0);
         let own =
             digest(open_executable(pid).expect("its executable can be read")).expect("and hashed");
         let file = File::open(std::env::current_exe().expect("it has a path"))
@@ -171,14 +171,14 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_child_that_nobody_waited_for_has_no_life() {
+    fn zombie_counts_as_exited() {
         let mut child = std::process::Command::new("true")
             .spawn()
             .expect("`true` runs");
-        let mut looks = 0_u64;
-        while life(child.id()).is_some() {
-            looks += 1;
-            assert!(looks < 10_000_000, "`true` did not exit");
+        let mut attempts = 0_u64;
+        while instance(child.id()).is_some() {
+            attempts += 1;
+            assert!(attempts < 10_000_000, "`true` did not exit");
             std::thread::yield_now();
         }
         child.wait().expect("it can be waited for");

@@ -9,13 +9,13 @@ use hyper::Request;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::load::{Acknowledged, LIMIT, value_of};
-use super::wire::{self, Link};
+use super::load::{Acknowledged, REQUEST_TIMEOUT, value_of};
+use super::wire::{self, Connection};
 
 /// How long to wait for a database to accept connections. A crashed one is restarted within a
 /// second or two.
-const PATIENCE: Duration = Duration::from_secs(10);
-const LAP: Duration = Duration::from_millis(100);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of reading back all acknowledged writes.
 #[derive(Debug, Clone, Default)]
@@ -63,13 +63,17 @@ async fn read_back_from(address: String, writes: Vec<Acknowledged>) -> ReadBack 
         lost: Vec::new(),
     };
     // The database may be restarting. If it does not return, each write is reported as lost below.
-    let end = Instant::now() + PATIENCE;
-    while Link::connect(&address, LIMIT).await.is_err() && Instant::now() < end {
-        sleep(LAP).await;
+    let end = Instant::now() + CONNECT_TIMEOUT;
+    while Connection::connect(&address, REQUEST_TIMEOUT)
+        .await
+        .is_err()
+        && Instant::now() < end
+    {
+        sleep(RETRY_DELAY).await;
     }
-    let mut link = None;
+    let mut connection = None;
     for write in writes {
-        match read_one(&address, &mut link, &write.key).await {
+        match read_one(&address, &mut connection, &write.key).await {
             Ok(value) if value.as_ref() == Some(&write.value) => {}
             Ok(value) => found.lost.push(format!(
                 "{} on {} is {value:?} instead of `{}`",
@@ -85,7 +89,7 @@ async fn read_back_from(address: String, writes: Vec<Acknowledged>) -> ReadBack 
 
 async fn read_one(
     address: &str,
-    link: &mut Option<Link>,
+    connection: &mut Option<Connection>,
     key: &str,
 ) -> Result<Option<String>, wire::Error> {
     let request = Request::get(format!("/api/v1/kv/keys/{key}"))
@@ -95,11 +99,11 @@ async fn read_one(
             to: address.to_owned(),
             why: error.to_string(),
         })?;
-    let mut open = match link.take() {
-        Some(link) if link.is_open() => link,
-        _ => Link::connect(address, LIMIT).await?,
+    let mut open = match connection.take() {
+        Some(connection) if connection.is_open() => connection,
+        _ => Connection::connect(address, REQUEST_TIMEOUT).await?,
     };
-    let answer = open.exchange(request, LIMIT).await?;
-    *link = Some(open);
-    Ok(value_of(answer.body()))
+    let response = open.send(request, REQUEST_TIMEOUT).await?;
+    *connection = Some(open);
+    Ok(value_of(response.body()))
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::process::Life;
+use super::process::ProcessInstance;
 
 /// One process that ran on a database's data directory.
 #[derive(Debug, Clone)]
 pub struct Process {
     pub database: String,
-    pub life: Life,
+    pub instance: ProcessInstance,
     /// The kernel's start time, with a resolution of 10 ms.
     pub started_at_ms: u64,
     /// When the observer first noticed that the process had exited.
@@ -26,15 +26,15 @@ pub enum Health {
         version: String,
     },
     /// The database returned any other response.
-    Sick {
-        answer: String,
+    Unhealthy {
+        response: String,
     },
-    Silent,
+    Unreachable,
 }
 
 /// A database's health from `at_ms` until its next change.
 #[derive(Debug, Clone)]
-pub struct Change {
+pub struct HealthChange {
     pub at_ms: u64,
     pub database: String,
     pub health: Health,
@@ -42,9 +42,9 @@ pub struct Change {
 
 /// Everything that the observer has recorded so far.
 #[derive(Debug, Clone, Default)]
-pub struct Record {
+pub struct Observations {
     pub processes: Vec<Process>,
-    pub changes: Vec<Change>,
+    pub changes: Vec<HealthChange>,
     /// The number of scans of the process list.
     pub scans: u64,
     /// The longest time between two scans. A process that lived for less than this may have been
@@ -52,14 +52,14 @@ pub struct Record {
     pub scan_gap_ms_max: u64,
 }
 
-impl Record {
+impl Observations {
     /// Counts the processes of `database` that started at or after `from_ms`.
     pub fn starts(&self, database: &str, from_ms: u64) -> usize {
-        let of_it = self
+        let matching = self
             .processes
             .iter()
             .filter(|process| process.database == database);
-        of_it
+        matching
             .filter(|process| process.started_at_ms >= from_ms)
             .count()
     }
@@ -83,7 +83,7 @@ impl Record {
 
     /// Returns the largest number of databases that were down at once in `from_ms..=to_ms`, and
     /// when that first happened. A database counts only after it has been healthy once.
-    pub fn down_together_max(&self, from_ms: u64, to_ms: u64) -> (usize, u64) {
+    pub fn max_unavailable(&self, from_ms: u64, to_ms: u64) -> (usize, u64) {
         let mut healthy: BTreeMap<&str, bool> = BTreeMap::new();
         let mut most = (0, from_ms);
         let mut changes = self.changes.iter().peekable();
@@ -106,15 +106,15 @@ impl Record {
 mod tests {
     use super::*;
 
-    fn change(at_ms: u64, database: &str, up: bool) -> Change {
+    fn change(at_ms: u64, database: &str, up: bool) -> HealthChange {
         let health = if up {
             Health::Healthy {
                 version: "1.0.0".to_owned(),
             }
         } else {
-            Health::Silent
+            Health::Unreachable
         };
-        Change {
+        HealthChange {
             at_ms,
             database: database.to_owned(),
             health,
@@ -122,11 +122,11 @@ mod tests {
     }
 
     #[test]
-    fn down_together_counts_only_the_window_and_only_who_was_up() {
-        let mut record = Record::default();
-        assert_eq!(record.down_together_max(0, 100), (0, 0));
+    fn max_unavailable_counts_previously_healthy_databases_in_window() {
+        let mut observations = Observations::default();
+        assert_eq!(observations.max_unavailable(0, 100), (0, 0));
         // n3 was never healthy, so it does not count as down.
-        record.changes = vec![
+        observations.changes = vec![
             change(1, "n3", false),
             change(2, "n1", true),
             change(3, "n2", true),
@@ -135,10 +135,10 @@ mod tests {
             change(25, "n1", true),
             change(30, "n2", true),
         ];
-        assert_eq!(record.down_together_max(0, 100), (2, 20));
-        assert_eq!(record.down_together_max(26, 100), (1, 26));
-        assert_eq!(record.down_together_max(30, 100), (1, 30));
-        assert_eq!(record.down_together_max(31, 100), (0, 31));
-        assert_eq!(record.down_together_max(0, 15), (1, 10));
+        assert_eq!(observations.max_unavailable(0, 100), (2, 20));
+        assert_eq!(observations.max_unavailable(26, 100), (1, 26));
+        assert_eq!(observations.max_unavailable(30, 100), (1, 30));
+        assert_eq!(observations.max_unavailable(31, 100), (0, 31));
+        assert_eq!(observations.max_unavailable(0, 15), (1, 10));
     }
 }

@@ -34,9 +34,9 @@ pub struct Recipe {
 
 impl Release {
     /// Hashes the existing binary at `path`.
-    pub fn of(version: &str, path: &Path) -> Result<Self, Error> {
-        let file = File::open(path).map_err(Error::at("open", path.display()))?;
-        let sha256 = process::digest(file).map_err(Error::at("read", path.display()))?;
+    pub fn from_file(version: &str, path: &Path) -> Result<Self, Error> {
+        let file = File::open(path).map_err(Error::io("open", path.display()))?;
+        let sha256 = process::digest(file).map_err(Error::io("read", path.display()))?;
         Ok(Self {
             version: version.to_owned(),
             path: path.to_owned(),
@@ -58,7 +58,7 @@ impl Release {
 
 impl Recipe {
     /// Returns a recipe without a fault.
-    pub fn sound(version: &str) -> Self {
+    pub fn healthy(version: &str) -> Self {
         Self {
             version: version.to_owned(),
             ..Self::default()
@@ -68,12 +68,12 @@ impl Recipe {
     pub fn faulty(version: &str, fault: &str) -> Self {
         Self {
             fault: Some(fault.to_owned()),
-            ..Self::sound(version)
+            ..Self::healthy(version)
         }
     }
 
     /// Writes the release's binary to `out` by running `reference-node mint`.
-    pub async fn mint(&self, reference_node: &Path, out: &Path) -> Result<Release, Error> {
+    pub async fn build(&self, reference_node: &Path, out: &Path) -> Result<Release, Error> {
         let mut command = Command::new(reference_node);
         command.args(["mint", "--version", &self.version]);
         command.args(["--fault", self.fault.as_deref().unwrap_or("none")]);
@@ -82,13 +82,13 @@ impl Recipe {
         }
         command.arg("--out").arg(out);
         run(command, "mint").await?;
-        Release::of(&self.version, out)
+        Release::from_file(&self.version, out)
     }
 }
 
 async fn run(mut command: Command, what: &str) -> Result<(), Error> {
     let at = command.as_std().get_program().display().to_string();
-    let output = command.output().await.map_err(Error::at("run", &at))?;
+    let output = command.output().await.map_err(Error::io("run", &at))?;
     if output.status.success() {
         return Ok(());
     }

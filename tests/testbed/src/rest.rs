@@ -10,61 +10,61 @@ use tokio::time::Instant;
 use super::cluster::Cluster;
 use super::load::{Log, Outcome};
 use super::read_back::ReadBack;
-use super::record::{Health, Record};
+use super::record::{Health, Observations};
 use super::tape::Traffic;
 use super::wire;
 
-const LAP: Duration = Duration::from_millis(60);
-const QUOTED: usize = 5;
+const POLL_INTERVAL: Duration = Duration::from_millis(60);
+const QUOTED_MAX: usize = 5;
 
 /// Returns whether each host's `/ready` responds with 200.
-pub async fn ready(cluster: &Cluster, patience: Duration) -> BTreeMap<String, bool> {
+pub async fn ready(cluster: &Cluster, timeout: Duration) -> BTreeMap<String, bool> {
     let mut ready = BTreeMap::new();
     for host in &cluster.hosts {
-        let answer = wire::get(&host.ports.probes.address(), "/ready", patience).await;
-        let says = matches!(answer, Ok((StatusCode::OK, _)));
-        ready.insert(host.name.clone(), says);
+        let response = wire::get(&host.ports.probes.address(), "/ready", timeout).await;
+        let is_ready = matches!(response, Ok((StatusCode::OK, _)));
+        ready.insert(host.name.clone(), is_ready);
     }
     ready
 }
 
 /// Waits until every host is ready and its database is healthy, or until `timeout` expires. Returns
 /// that time and each host's readiness.
-pub async fn settled(
+pub async fn wait_until_settled(
     cluster: &Cluster,
-    seen: impl Fn() -> Record,
-    patience: Duration,
+    observe: impl Fn() -> Observations,
+    timeout: Duration,
 ) -> (u64, BTreeMap<String, bool>) {
-    let end = Instant::now() + patience;
+    let end = Instant::now() + timeout;
     loop {
-        let ready = ready(cluster, patience).await;
+        let ready = ready(cluster, timeout).await;
         let at_ms = cluster.tools.clock.now_ms();
-        let record = seen();
+        let record = observe();
         let healthy = |name: &String| {
             let health = record.health_at(name, at_ms);
             matches!(health, Some(Health::Healthy { .. }))
         };
-        let well = ready.iter().all(|(name, ready)| *ready && healthy(name));
-        if well || Instant::now() >= end {
+        let all_serving = ready.iter().all(|(name, ready)| *ready && healthy(name));
+        if all_serving || Instant::now() >= end {
             return (at_ms, ready);
         }
-        tokio::time::sleep(LAP).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 impl Traffic {
     /// Summarizes a request log and its read-back result.
-    pub fn of(log: &Log, back: &ReadBack) -> Self {
+    pub fn summarize(log: &Log, read_back: &ReadBack) -> Self {
         let failed = log.sent.iter();
         let failed = failed.filter(|sent| matches!(sent.outcome, Outcome::Failed { .. }));
         let failed: Vec<String> = failed.map(ToString::to_string).collect();
         Self {
             sent: log.sent.len(),
             failed: failed.len(),
-            quoted: failed.into_iter().take(QUOTED).collect(),
+            quoted: failed.into_iter().take(QUOTED_MAX).collect(),
             acknowledged: log.acknowledged.len(),
-            read_back: back.checked,
-            lost: back.lost.clone(),
+            read_back: read_back.checked,
+            lost: read_back.lost.clone(),
         }
     }
 }

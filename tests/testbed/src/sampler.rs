@@ -5,75 +5,79 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use aegis_updates_api::plans::ShownPlan;
+use aegis_updates_api::plans::PlanResponse;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::api::{self, Api};
 use super::clock::Clock;
-use super::tape::Line;
+use super::tape::TraceEvent;
 
-const EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Longer than a normal response takes, and shorter than any outage that matters.
-const LIMIT: Duration = Duration::from_millis(1_500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// A longer time without a response is recorded as an outage.
-const SILENT_MS: u64 = 1_000;
+const OUTAGE_MIN_MS: u64 = 1_000;
 
 /// A running sampler. Dropping it stops the polling.
 #[derive(Debug)]
 pub struct Sampler {
-    lines: Arc<Mutex<Vec<Line>>>,
-    asking: JoinHandle<()>,
+    events: Arc<Mutex<Vec<TraceEvent>>>,
+    task: JoinHandle<()>,
 }
 
 impl Sampler {
     pub fn start(api: Api, plan: String, clock: Clock) -> Self {
-        let lines = Arc::new(Mutex::new(Vec::new()));
-        let asking = tokio::spawn(ask(api, plan, clock, Arc::clone(&lines)));
-        Self { lines, asking }
+        let events = Arc::new(Mutex::new(Vec::new()));
+        let task = tokio::spawn(poll_status(api, plan, clock, Arc::clone(&events)));
+        Self { events, task }
     }
 
-    pub fn finish(self) -> Vec<Line> {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::take(&mut *lines)
+    pub fn finish(self) -> Vec<TraceEvent> {
+        let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut *events)
     }
 }
 
 impl Drop for Sampler {
     fn drop(&mut self) {
-        self.asking.abort();
+        self.task.abort();
     }
 }
 
-async fn ask(api: Api, plan: String, clock: Clock, lines: Arc<Mutex<Vec<Line>>>) {
+async fn poll_status(api: Api, plan: String, clock: Clock, events: Arc<Mutex<Vec<TraceEvent>>>) {
     let path = format!("/plans/{plan}");
-    let mut answered_ms = clock.now_ms();
+    let mut last_response_ms = clock.now_ms();
     let mut last = None;
-    for turn in 0.. {
-        tokio::time::sleep(EVERY).await;
-        let Some(member) = api.members.get(turn % api.members.len().max(1)) else {
+    for round in 0.. {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Some(member) = api.members.get(round % api.members.len().max(1)) else {
             return;
         };
-        let answer = timeout(LIMIT, api.at(member, "GET", &path, None, None)).await;
+        let response = timeout(
+            REQUEST_TIMEOUT,
+            api.request(member, "GET", &path, None, None),
+        )
+        .await;
         let now_ms = clock.now_ms();
-        let status = match answer {
-            Ok(Ok(answer)) if answer.status.is_success() => {
-                let shown: Option<ShownPlan> = api::read(answer.body).ok();
+        let status = match response {
+            Ok(Ok(response)) if response.status.is_success() => {
+                let shown: Option<PlanResponse> = api::parse(response.body).ok();
                 shown.map(|shown| format!("{:?}", shown.plan.status))
             }
             _ => continue,
         };
-        let mut lines = lines.lock().unwrap_or_else(PoisonError::into_inner);
-        if now_ms.saturating_sub(answered_ms) > SILENT_MS {
-            lines.push(Line::Silence {
-                from_ms: answered_ms,
+        let mut events = events.lock().unwrap_or_else(PoisonError::into_inner);
+        if now_ms.saturating_sub(last_response_ms) > OUTAGE_MIN_MS {
+            events.push(TraceEvent::Outage {
+                from_ms: last_response_ms,
                 until_ms: now_ms,
             });
         }
-        answered_ms = now_ms;
+        last_response_ms = now_ms;
         if status != last {
             last.clone_from(&status);
-            lines.push(Line::Status {
+            events.push(TraceEvent::Status {
                 at_ms: now_ms,
                 plan: plan.clone(),
                 status: status.unwrap_or_default(),

@@ -12,15 +12,15 @@ use serde_json::json;
 use super::api::Api;
 use super::cluster::Cluster;
 use super::error::Error;
-use super::rules::i23::INTRUDER;
-use super::tape::Line;
+use super::rules::i23::UNAUTHORIZED_PREFIX;
+use super::tape::TraceEvent;
 use super::wire;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Database binaries and data are not searched. They are large, and the daemon does not produce
 /// their contents.
-const LEFT_OUT: [&str; 4] = ["artifacts", "backups", "database", "database-data"];
-const TOLD: [&str; 6] = [
+const EXCLUDED: [&str; 4] = ["artifacts", "backups", "database", "database-data"];
+const API_PATHS: [&str; 6] = [
     "/cluster", "/summary", "/nodes", "/plans", "/tokens", "/records",
 ];
 
@@ -30,25 +30,25 @@ pub struct Secrets {
     /// Each secret's text, keyed by the name used in reports.
     texts: BTreeMap<String, String>,
     /// The files that are meant to contain a secret, which are not searched.
-    homes: BTreeSet<PathBuf>,
+    secret_files: BTreeSet<PathBuf>,
 }
 
 impl Secrets {
     /// Collects the administrator's token, and every token and private key that is stored in its
     /// own file on a host.
-    pub fn of(cluster: &Cluster) -> Self {
+    pub fn collect(cluster: &Cluster) -> Self {
         let mut secrets = Self::default();
         let token = &cluster.api.token;
         secrets.add(
             "the administrator's token",
-            own_part(token).unwrap_or(token),
+            secret_part(token).unwrap_or(token),
         );
         for host in &cluster.hosts {
-            secrets.homes.insert(host.config_path());
+            secrets.secret_files.insert(host.config_path());
             for path in files(&host.directory) {
-                if let Some(text) = own_part(&fs::read_to_string(&path).unwrap_or_default()) {
+                if let Some(text) = secret_part(&fs::read_to_string(&path).unwrap_or_default()) {
                     secrets.add(&format!("what {} holds", path.display()), text);
-                    secrets.homes.insert(path);
+                    secrets.secret_files.insert(path);
                 }
             }
         }
@@ -61,28 +61,29 @@ impl Secrets {
 
     /// Searches the cluster and returns a trace event for each location and each unauthorized
     /// request.
-    pub async fn search(&self, cluster: &Cluster) -> Result<Vec<Line>, Error> {
+    pub async fn search(&self, cluster: &Cluster) -> Result<Vec<TraceEvent>, Error> {
         // Send these first, so that anything they cause to be logged is searched below.
-        let mut lines = self.refusals(cluster).await?;
-        for path in TOLD {
-            let told = cluster.api.get(path, PATIENCE).await?;
-            lines.push(self.look(path, told.to_string().as_bytes()));
+        let mut lines = self.search_rejections(cluster).await?;
+        for path in API_PATHS {
+            let response = cluster.api.get(path, REQUEST_TIMEOUT).await?;
+            lines.push(self.scan(path, response.to_string().as_bytes()));
         }
         let mut journal = super::journal::Journal::new(cluster.api.clone());
-        journal.read_on().await?;
+        journal.fetch_new().await?;
         let records = format!("{:?}", journal.records);
-        lines.push(self.look("the journal", records.as_bytes()));
+        lines.push(self.scan("the journal", records.as_bytes()));
         for host in &cluster.hosts {
-            let metrics = wire::get(&host.ports.probes.address(), "/metrics", PATIENCE).await;
+            let metrics =
+                wire::get(&host.ports.probes.address(), "/metrics", REQUEST_TIMEOUT).await;
             let metrics = metrics.ok().filter(|(status, _)| status.is_success());
             let (_, metrics) = metrics.unwrap_or_default();
-            lines.push(self.look(&format!("the metrics of {}", host.name), &metrics));
+            lines.push(self.scan(&format!("the metrics of {}", host.name), &metrics));
             let others = files(&host.directory).into_iter();
-            for path in others.filter(|path| !self.homes.contains(path)) {
+            for path in others.filter(|path| !self.secret_files.contains(path)) {
                 // A store may have deleted the file since it was listed.
                 let bytes = fs::read(&path).unwrap_or_default();
                 if !bytes.is_empty() {
-                    lines.push(self.look(&path.display().to_string(), &bytes));
+                    lines.push(self.scan(&path.display().to_string(), &bytes));
                 }
             }
         }
@@ -90,10 +91,10 @@ impl Secrets {
     }
 
     /// Sends requests that contain a secret and must be rejected, and searches the responses.
-    async fn refusals(&self, cluster: &Cluster) -> Result<Vec<Line>, Error> {
+    async fn search_rejections(&self, cluster: &Cluster) -> Result<Vec<TraceEvent>, Error> {
         let admin = &cluster.api.token;
         let own = self
-            .homes
+            .secret_files
             .iter()
             .filter_map(|path| fs::read_to_string(path).ok());
         let others = own
@@ -102,41 +103,47 @@ impl Secrets {
         // None of these tokens has the admin role. The last is the administrator's token with a
         // typo.
         let tokens: Vec<String> = others.chain([format!("{admin}0")]).collect();
-        let (mut lines, mut answers) = (Vec::new(), String::new());
+        let (mut lines, mut responses) = (Vec::new(), String::new());
         for (number, token) in tokens.into_iter().enumerate() {
             let members = cluster.api.members.clone();
-            let (api, id) = (Api { members, token }, format!("{INTRUDER}-{number}"));
+            let (api, id) = (
+                Api { members, token },
+                format!("{UNAUTHORIZED_PREFIX}-{number}"),
+            );
             let (member, body) = (
                 &api.members[number % 3],
                 json!({ "role": "admin", "id": id }),
             );
-            let answer = api.at(member, "POST", "/tokens", Some(&body), None).await;
-            let answer = answer.map_err(|why| Error(why.to_string()))?;
-            answers += &answer.body.to_string();
-            let (token, status) = (id, answer.status.as_u16());
-            lines.push(Line::Write { token, status });
+            let response = api
+                .request(member, "POST", "/tokens", Some(&body), None)
+                .await;
+            let response = response.map_err(|why| Error(why.to_string()))?;
+            responses += &response.body.to_string();
+            let (token, status) = (id, response.status.as_u16());
+            lines.push(TraceEvent::Write { token, status });
         }
         let url = format!("http://admin:{admin}@127.0.0.1:1/release?token={admin}");
         let plan = json!({ "version": "9.0.0", "binary_url": url, "sha256": "0".repeat(64) });
         match cluster
             .api
-            .post("/plan", &plan, "foreign-origin", PATIENCE)
+            .post("/plan", &plan, "foreign-origin", REQUEST_TIMEOUT)
             .await
         {
-            Err(refused) => answers += &refused.0,
+            Err(refused) => responses += &refused.0,
             Ok(_) => return Err(Error("a plan with a foreign origin was made".to_owned())),
         }
-        lines.push(self.look("the refusals", answers.as_bytes()));
+        lines.push(self.scan("the refusals", responses.as_bytes()));
         Ok(lines)
     }
 
     /// Searches `bytes` for every secret. A hex secret is also searched for in decoded form.
-    fn look(&self, place: &str, bytes: &[u8]) -> Line {
+    fn scan(&self, place: &str, bytes: &[u8]) -> TraceEvent {
         let is_there = |text: &str| {
-            holds(bytes, text.as_bytes()) || hex::decode(text).is_ok_and(|raw| holds(bytes, &raw))
+            contains(bytes, text.as_bytes())
+                || hex::decode(text).is_ok_and(|raw| contains(bytes, &raw))
         };
         let found = self.texts.iter().filter(|(_, text)| is_there(text));
-        Line::Searched {
+        TraceEvent::Searched {
             place: place.to_owned(),
             bytes: bytes.len(),
             found: found.map(|(name, _)| name.clone()).collect(),
@@ -144,7 +151,7 @@ impl Secrets {
     }
 }
 
-fn holds(bytes: &[u8], secret: &[u8]) -> bool {
+fn contains(bytes: &[u8], secret: &[u8]) -> bool {
     memchr::memmem::find(bytes, secret).is_some()
 }
 
@@ -153,7 +160,7 @@ fn is_token(text: &str) -> bool {
 }
 
 /// Returns a substring of a token or PEM private key that is both secret and unique to it.
-fn own_part(text: &str) -> Option<&str> {
+fn secret_part(text: &str) -> Option<&str> {
     if is_token(text) {
         return text.get(4..68);
     }
@@ -168,7 +175,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         match entry.file_type() {
-            _ if LEFT_OUT.iter().any(|name| entry.file_name() == *name) => {}
+            _ if EXCLUDED.iter().any(|name| entry.file_name() == *name) => {}
             Ok(kind) if kind.is_dir() => found.extend(files(&entry.path())),
             Ok(kind) if kind.is_file() => found.push(entry.path()),
             _ => {}
@@ -182,11 +189,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_found_as_text_and_as_bytes() {
+    fn finds_token_as_text_and_as_bytes() {
         let token = format!("aut_{}", "c3".repeat(32));
         let mut secrets = Secrets::default();
-        secrets.add("it", own_part(&token).unwrap());
-        let is_found = |bytes: &[u8]| matches!(secrets.look("here", bytes), Line::Searched { found, .. } if found.contains("it"));
+        secrets.add("it", secret_part(&token).unwrap());
+        let is_found = |bytes: &[u8]| matches!(secrets.scan("here", bytes), TraceEvent::Searched { found, .. } if found.contains("it"));
         assert!(is_found(format!("Bearer {token}\n").as_bytes()));
         assert!(is_found(&[0xc3; 40]));
         assert!(!is_found(&[0xc3; 31]));

@@ -25,9 +25,9 @@ use crate::timings::Timings;
 
 /// The default timeout for waits. Daemons and databases start within seconds, but the machine may
 /// be loaded.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Flags that shorten a roll's waits, whose defaults are meant for production balancers.
-pub const HASTE: [&str; 6] = [
+pub const FAST_ROLL_FLAGS: [&str; 6] = [
     "--soak",
     "1s",
     "--drain-grace",
@@ -36,13 +36,13 @@ pub const HASTE: [&str; 6] = [
     "300ms",
 ];
 /// The journal polling interval. A principal is limited to 50 requests per second.
-const LAP: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// How many journal records to show after a timeout.
-const LAST: usize = 40;
+const RECORDS_SHOWN: usize = 40;
 
 /// Starts three daemons, and three databases on 1.0.0.
 pub async fn cluster() -> Cluster {
-    cluster_on(Timings::DEMO, &Recipe::sound("1.0.0")).await
+    cluster_with(Timings::DEMO, &Recipe::healthy("1.0.0")).await
 }
 
 /// Returns the binary under test: this build, unless a benchmark sets `UPDATER`.
@@ -62,7 +62,7 @@ pub fn tools(timings: Timings) -> Tools {
 }
 
 /// Starts three daemons with these timings, and three databases on `installed`.
-pub async fn cluster_on(timings: Timings, installed: &Recipe) -> Cluster {
+pub async fn cluster_with(timings: Timings, installed: &Recipe) -> Cluster {
     let tools = tools(timings);
     println!("{}", tools.timings);
     let formed = Cluster::form(tools, installed).await;
@@ -71,39 +71,43 @@ pub async fn cluster_on(timings: Timings, installed: &Recipe) -> Cluster {
 
 /// Starts an observer, and returns once it has seen every database healthy.
 pub async fn observe(cluster: &Cluster) -> Observer {
-    let observed = cluster.hosts.iter().map(|host| host.observed()).collect();
+    let observed = cluster
+        .hosts
+        .iter()
+        .map(|host| host.observer_target())
+        .collect();
     let observer = Observer::start(observed, cluster.tools.clock).unwrap();
-    all_healthy(cluster, &observer).await;
+    wait_all_healthy(cluster, &observer).await;
     observer
 }
 
-pub async fn all_healthy(cluster: &Cluster, observer: &Observer) {
-    let healthy = scene::all_healthy(cluster, observer).await;
+pub async fn wait_all_healthy(cluster: &Cluster, observer: &Observer) {
+    let healthy = scene::wait_all_healthy(cluster, observer).await;
     healthy.unwrap_or_else(|why| panic!("{why}"));
 }
 
 /// Waits for the first record from index `begin` on whose fact matches. On a timeout, the error
 /// lists the last records.
-pub async fn until(
+pub async fn wait_for_fact(
     journal: &mut Journal,
     begin: usize,
-    patience: Duration,
+    timeout: Duration,
     is: impl Fn(&Fact) -> bool,
 ) -> Result<Record, String> {
-    let end = Instant::now() + patience;
+    let end = Instant::now() + timeout;
     loop {
         // A failed read is retried, because some member will respond again soon.
-        let _ = journal.read_on().await;
+        let _ = journal.fetch_new().await;
         let mut records = journal.records.iter().skip(begin);
         if let Some(found) = records.find(|record| is(&record.fact)) {
             return Ok(found.clone());
         }
         if Instant::now() >= end {
-            let last = journal.records.iter().rev().take(LAST).rev();
+            let last = journal.records.iter().rev().take(RECORDS_SHOWN).rev();
             let lines = last.map(|record| format!("\n  {} {:?}", record.at_ms, record.fact));
             return Err(lines.collect());
         }
-        sleep(LAP).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -121,11 +125,11 @@ pub async fn configure(cluster: &mut Cluster, lines: &str, instead: impl Fn(&Hos
         std::fs::rename(next, host.config_path()).unwrap();
         host.stop().await.unwrap();
         cluster.start_daemon(&name).unwrap();
-        cluster.answers(&name).await.unwrap();
+        cluster.wait_for_api(&name).await.unwrap();
     }
     // A roll cannot start while a member is still being promoted to voter.
-    wait_for(PATIENCE, "all vote", async || {
-        let seen = cluster.api.get("/cluster", PATIENCE).await.ok()?;
+    wait_for(WAIT_TIMEOUT, "all vote", async || {
+        let seen = cluster.api.get("/cluster", WAIT_TIMEOUT).await.ok()?;
         let all = seen["voters"].as_array()?.len() == cluster.hosts.len();
         (all && seen["changing"] == false).then_some(())
     })
@@ -151,20 +155,20 @@ pub fn command(cluster: &Cluster, on: &str) -> tokio::process::Command {
 }
 
 /// Runs the CLI on a host and returns its output.
-pub async fn typed(cluster: &Cluster, on: &str, arguments: &[&str]) -> Output {
+pub async fn run_cli(cluster: &Cluster, on: &str, arguments: &[&str]) -> Output {
     let host = cluster.host(on).unwrap();
     host.run(command(cluster, on), arguments).await.unwrap()
 }
 
 /// Runs the CLI on a host and asserts that it succeeds.
-pub async fn told(cluster: &Cluster, on: &str, arguments: &[&str]) {
-    let done = typed(cluster, on, arguments).await;
+pub async fn run_cli_ok(cluster: &Cluster, on: &str, arguments: &[&str]) {
+    let done = run_cli(cluster, on, arguments).await;
     assert!(done.status.success(), "{arguments:?}: {done:?}");
 }
 
 /// Creates the scope `all` with all three nodes, for use with `scope_status`.
-pub async fn name_all(cluster: &Cluster) {
-    told(
+pub async fn create_scope_all(cluster: &Cluster) {
+    run_cli_ok(
         cluster,
         "n1",
         &["scope", "set", "all", "--nodes", "n1,n2,n3"],
@@ -173,8 +177,8 @@ pub async fn name_all(cluster: &Cluster) {
 }
 
 /// Returns the status of the named scope.
-pub async fn standing(cluster: &Cluster, name: &str) -> Scope {
-    let listed = cluster.api.get("/scopes", PATIENCE).await.unwrap();
+pub async fn scope_status(cluster: &Cluster, name: &str) -> Scope {
+    let listed = cluster.api.get("/scopes", WAIT_TIMEOUT).await.unwrap();
     let Scopes { scopes, .. } = serde_json::from_value(listed).unwrap();
     let mut scopes = scopes.into_iter();
     scopes.find(|scope| scope.name.as_str() == name).unwrap()
@@ -182,9 +186,10 @@ pub async fn standing(cluster: &Cluster, name: &str) -> Scope {
 
 /// Waits until the scope `all` is idle, then asserts that it runs the old release and reports this
 /// failure class. The runbook for a failed rollout ends with the same check.
-pub async fn is_back_after(cluster: &Cluster, class: Class) {
-    let scope = wait_for(PATIENCE, "nothing is under way", async || {
-        Some(standing(cluster, "all").await).filter(|scope| scope.transition == Transition::Idle)
+pub async fn assert_rolled_back(cluster: &Cluster, class: Class) {
+    let scope = wait_for(WAIT_TIMEOUT, "nothing is under way", async || {
+        Some(scope_status(cluster, "all").await)
+            .filter(|scope| scope.transition == Transition::Idle)
     })
     .await;
     assert_eq!(
@@ -195,14 +200,14 @@ pub async fn is_back_after(cluster: &Cluster, class: Class) {
 }
 
 /// Removes a member through another member's API, as an operator would.
-pub async fn remove(cluster: &Cluster, name: &str) {
+pub async fn remove_member(cluster: &Cluster, name: &str) {
     let others = cluster.hosts.iter().find(|host| host.name != name);
     let member = others.unwrap().ports.api.address();
     let path = format!("/cluster/members/{name}");
-    wait_for(PATIENCE, "it is removed", async || {
+    wait_for(WAIT_TIMEOUT, "it is removed", async || {
         let removed = cluster
             .api
-            .at(&member, "DELETE", &path, None, Some("remove"));
+            .request(&member, "DELETE", &path, None, Some("remove"));
         removed.await.ok()?.status.is_success().then_some(())
     })
     .await;

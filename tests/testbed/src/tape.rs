@@ -33,7 +33,7 @@ pub struct Header {
 /// One event in a trace.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "line", rename_all = "snake_case")]
-pub enum Line {
+pub enum TraceEvent {
     Process(Process),
     /// A database's health changed. `version` is what it reports if healthy, and `None` otherwise.
     Health {
@@ -43,10 +43,11 @@ pub enum Line {
     },
     Path(InstallPath),
     Plan(Plan),
-    Fact(Written),
+    Fact(FactEntry),
     Fault(Fault),
     /// No member responded to a linearizable read during this period.
-    Silence {
+    #[serde(rename = "silence")]
+    Outage {
         from_ms: u64,
         until_ms: u64,
     },
@@ -57,7 +58,8 @@ pub enum Line {
         status: String,
     },
     Traffic(Traffic),
-    Rest(Rest),
+    #[serde(rename = "rest")]
+    FinalState(FinalState),
     /// The longest time between two scans of the process list.
     Gap {
         ms: u64,
@@ -75,7 +77,8 @@ pub enum Line {
     },
     /// A cache invalidation was acknowledged. The time is in microseconds, because the next request
     /// follows immediately.
-    Floor {
+    #[serde(rename = "floor")]
+    CacheInvalidated {
         at_us: u64,
         key: String,
         epoch: u64,
@@ -89,7 +92,8 @@ pub enum Line {
     },
     /// A client requested a rollback of a finished plan. `refused` is the error code if it was
     /// rejected.
-    Back {
+    #[serde(rename = "back")]
+    RollbackRequested {
         plan: PlanId,
         refused: Option<String>,
     },
@@ -137,7 +141,7 @@ pub struct Plan {
 
 /// A journal fact with its log position and timestamps.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Written {
+pub struct FactEntry {
     pub at_ms: u64,
     pub index: u64,
     pub ordinal: u32,
@@ -179,7 +183,7 @@ pub struct Traffic {
 /// The state of a plan and its hosts after the plan stopped making progress, or after the wait
 /// timed out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rest {
+pub struct FinalState {
     pub at_ms: u64,
     pub plan: String,
     pub status: String,
@@ -193,7 +197,7 @@ pub struct Rest {
 
 /// Everything that was observed in one run.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Tape {
+pub struct Trace {
     pub header: Header,
-    pub lines: Vec<Line>,
+    pub events: Vec<TraceEvent>,
 }

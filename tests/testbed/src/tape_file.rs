@@ -5,24 +5,24 @@ use std::io::Write;
 use std::path::Path;
 
 use super::error::Error;
-use super::tape::{FORMAT, Header, Tape};
+use super::tape::{FORMAT, Header, Trace};
 
-impl Tape {
+impl Trace {
     pub fn write(&self, path: &Path) -> Result<(), Error> {
         let mut text = Vec::new();
         let mut line = |value: serde_json::Result<String>| match value {
-            Ok(value) => writeln!(text, "{value}").map_err(Error::at("write", path.display())),
+            Ok(value) => writeln!(text, "{value}").map_err(Error::io("write", path.display())),
             Err(why) => Err(Error(format!("failed to serialize the trace: {why}"))),
         };
         line(serde_json::to_string(&self.header))?;
-        for each in &self.lines {
+        for each in &self.events {
             line(serde_json::to_string(each))?;
         }
-        fs::write(path, text).map_err(Error::at("write", path.display()))
+        fs::write(path, text).map_err(Error::io("write", path.display()))
     }
 
     pub fn read(path: &Path) -> Result<Self, Error> {
-        let text = fs::read_to_string(path).map_err(Error::at("read", path.display()))?;
+        let text = fs::read_to_string(path).map_err(Error::io("read", path.display()))?;
         let mut lines = text.lines().enumerate();
         let malformed = |number: usize, why: serde_json::Error| {
             Error(format!("{}:{}: {why}", path.display(), number + 1))
@@ -41,7 +41,10 @@ impl Tape {
         let lines = lines
             .map(|(number, line)| serde_json::from_str(line).map_err(|why| malformed(number, why)))
             .collect::<Result<_, _>>()?;
-        Ok(Self { header, lines })
+        Ok(Self {
+            header,
+            events: lines,
+        })
     }
 }
 
@@ -51,18 +54,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tape_comes_back_from_its_file_as_it_was() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("tape");
-        let mut tape = fabricated::good();
-        tape.lines.push(fact(
+    fn trace_round_trips_through_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("tape");
+        let mut trace = fabricated::valid_trace();
+        trace.events.push(fact(
             1,
             1,
             aegis_updates_core::journal::fact::Fact::MembershipClosed { done: true },
         ));
-        tape.write(&path).unwrap();
-        assert_eq!(Tape::read(&path).unwrap(), tape);
+        trace.write(&path).unwrap();
+        assert_eq!(Trace::read(&path).unwrap(), trace);
         fs::write(&path, "{}\n").unwrap();
-        assert!(Tape::read(&path).is_err());
+        assert!(Trace::read(&path).is_err());
     }
 }

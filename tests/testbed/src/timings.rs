@@ -22,7 +22,7 @@ pub struct Timings {
     /// The heartbeat interval between the databases.
     pub database_heartbeat: Millis,
     /// The interval between checks for new releases.
-    pub look_every: Millis,
+    pub release_poll_interval: Millis,
 }
 
 impl Timings {
@@ -39,7 +39,7 @@ impl Timings {
         health_grace: Millis(5_000),
         daemon_down: Millis(5_000),
         database_heartbeat: Millis(300),
-        look_every: Millis(500),
+        release_poll_interval: Millis(500),
     };
 }
 
@@ -58,7 +58,7 @@ impl fmt::Display for Timings {
             health_grace,
             daemon_down,
             database_heartbeat,
-            look_every: _,
+            release_poll_interval: _,
         } = self;
         write!(
             f,

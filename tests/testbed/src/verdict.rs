@@ -3,88 +3,91 @@
 
 use std::collections::BTreeSet;
 
-use super::act::{Act, Database, Failures, Order};
+use super::act::{ExpectedDatabase, FailurePolicy, ScenarioResult, UpdateOrder};
 use super::load::Outcome;
-use super::passes::{Pass, passes};
+use super::passes::{NodeUpdate, node_updates};
 use super::record::Health;
 
 /// The outcome of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
-    pub what: &'static str,
+    pub name: &'static str,
     pub ok: bool,
     /// What was observed and, for a failed check, what was expected.
-    pub why: String,
+    pub detail: String,
 }
 
 /// Runs every check on a scenario, in the order of the report.
-pub fn judge(act: &Act) -> Vec<Verdict> {
+pub fn check_all(scenario: &ScenarioResult) -> Vec<Verdict> {
     vec![
-        status(act),
-        taken(act),
-        order(act),
-        requests(act),
-        load_was_real(act),
-        writes(act),
-        down_together(act),
-        starts(act),
-        digests_at_the_end(act),
-        digests_always(act),
-        versions(act),
-        observer_was_awake(act),
+        status(scenario),
+        updated_nodes(scenario),
+        order(scenario),
+        requests(scenario),
+        load_was_sufficient(scenario),
+        writes(scenario),
+        availability(scenario),
+        starts(scenario),
+        final_digests(scenario),
+        only_allowed_binaries(scenario),
+        versions(scenario),
+        observer_coverage(scenario),
     ]
 }
 
 /// A longer gap between process scans could hide a short-lived process.
 const SCAN_GAP_MS_MAX: u64 = 1_000;
 
-fn status(act: &Act) -> Verdict {
-    let ok = act.status == act.expected.status;
-    let why = if ok {
-        format!("the plan ended as {}", act.status)
+fn status(scenario: &ScenarioResult) -> Verdict {
+    let ok = scenario.status == scenario.expected.status;
+    let detail = if ok {
+        format!("the plan ended as {}", scenario.status)
     } else {
         format!(
             "the plan ended as {}, expected {}",
-            act.status, act.expected.status
+            scenario.status, scenario.expected.status
         )
     };
     Verdict {
-        what: "outcome",
+        name: "outcome",
         ok,
-        why,
+        detail,
     }
 }
 
-fn taken(act: &Act) -> Verdict {
-    let taken: BTreeSet<String> = passes(&act.facts)
+fn updated_nodes(scenario: &ScenarioResult) -> Verdict {
+    let updated_nodes: BTreeSet<String> = node_updates(&scenario.facts)
         .into_iter()
-        .map(|pass| pass.node)
+        .map(|update| update.node)
         .collect();
-    let ok = taken == act.expected.taken;
+    let ok = updated_nodes == scenario.expected.updated_nodes;
     let list = |nodes: &BTreeSet<String>| nodes.iter().cloned().collect::<Vec<_>>().join(", ");
-    let why = if ok && taken.is_empty() {
+    let detail = if ok && updated_nodes.is_empty() {
         "no node was updated".to_owned()
     } else if ok {
-        format!("updated {}", list(&taken))
+        format!("updated {}", list(&updated_nodes))
     } else {
         format!(
             "updated [{}], expected [{}]",
-            list(&taken),
-            list(&act.expected.taken)
+            list(&updated_nodes),
+            list(&scenario.expected.updated_nodes)
         )
     };
     Verdict {
-        what: "nodes",
+        name: "nodes",
         ok,
-        why,
+        detail,
     }
 }
 
-fn order(act: &Act) -> Verdict {
-    let passes = passes(&act.facts);
+fn order(scenario: &ScenarioResult) -> Verdict {
+    let passes = node_updates(&scenario.facts);
     // Ignore rollbacks unless there is nothing else. They depend on the node's own state and can
     // happen at any time.
-    let updates: Vec<&Pass> = passes.iter().filter(|pass| !pass.is_rollback()).collect();
+    let updates: Vec<&NodeUpdate> = passes
+        .iter()
+        .filter(|update| !update.is_rollback())
+        .collect();
     let updates = if updates.is_empty() {
         passes.iter().collect()
     } else {
@@ -92,18 +95,18 @@ fn order(act: &Act) -> Verdict {
     };
     let mut wrong: Vec<String> = updates
         .iter()
-        .filter(|pass| pass.leader)
-        .map(|pass| {
+        .filter(|update| update.leader)
+        .map(|update| {
             format!(
                 "{} was updated while it was the leader (term {})",
-                pass.node, pass.term
+                update.node, update.term
             )
         })
         .collect();
-    if act.expected.order == Order::LeaderLast {
-        match (&act.led_at_start, updates.last()) {
+    if scenario.expected.order == UpdateOrder::LeaderLast {
+        match (&scenario.initial_leader, updates.last()) {
             (Some(leader), Some(last)) => {
-                let leader_is_due = updates.iter().any(|pass| pass.node == *leader);
+                let leader_is_due = updates.iter().any(|update| update.node == *leader);
                 if leader_is_due && last.node != *leader {
                     wrong.push(format!(
                         "the initial leader {leader} was updated before {}",
@@ -116,131 +119,136 @@ fn order(act: &Act) -> Verdict {
         }
     }
     let ok = wrong.is_empty();
-    let why = if ok {
+    let detail = if ok {
         "followers first, and no node while it was the leader".to_owned()
     } else {
         wrong.join("; ")
     };
     Verdict {
-        what: "order",
+        name: "order",
         ok,
-        why,
+        detail,
     }
 }
 
-fn requests(act: &Act) -> Verdict {
-    let failed: Vec<&str> = act
+fn requests(scenario: &ScenarioResult) -> Verdict {
+    let failed: Vec<&str> = scenario
         .load
         .sent
         .iter()
         .filter_map(|sent| match &sent.outcome {
-            Outcome::Failed { why } => Some(why.as_str()),
+            Outcome::Failed { why: detail } => Some(detail.as_str()),
             Outcome::Done { .. } => None,
         })
         .collect();
-    let mut why = match failed.first() {
-        None => format!("0 of {} failed", act.load.sent.len()),
+    let mut detail = match failed.first() {
+        None => format!("0 of {} failed", scenario.load.sent.len()),
         Some(first) => format!(
             "{} of {} failed; first failure: {first}",
             failed.len(),
-            act.load.sent.len()
+            scenario.load.sent.len()
         ),
     };
-    let control = act.expected.failures == Failures::Shown;
+    let control = scenario.expected.failures == FailurePolicy::Tolerated;
     match (control, failed.is_empty()) {
-        (true, false) => why.push_str("; failures are expected in this control run"),
-        (true, true) => why.push_str("; this control run produced no failures"),
+        (true, false) => detail.push_str("; failures are expected in this control run"),
+        (true, true) => detail.push_str("; this control run produced no failures"),
         (false, _) => {}
     }
     Verdict {
-        what: "requests",
+        name: "requests",
         ok: failed.is_empty() || control,
-        why,
+        detail,
     }
 }
 
 /// Checks that the load was heavy enough and spanned the whole plan. Otherwise the absence of
 /// failures would prove nothing.
-fn load_was_real(act: &Act) -> Verdict {
-    let (first, last) = (act.load.sent.first(), act.load.sent.last());
+fn load_was_sufficient(scenario: &ScenarioResult) -> Verdict {
+    let (first, last) = (scenario.load.sent.first(), scenario.load.sent.last());
     let span_us = first
         .zip(last)
         .map_or(0, |(first, last)| last.start_us - first.start_us);
     let rate = if span_us == 0 {
         0.0
     } else {
-        act.load.sent.len() as f64 * 1e6 / span_us as f64
+        scenario.load.sent.len() as f64 * 1e6 / span_us as f64
     };
-    let facts = || act.facts.iter().map(|fact| fact.at_ms * 1_000);
+    let facts = || scenario.facts.iter().map(|fact| fact.at_ms * 1_000);
     let covers = first
         .zip(facts().min())
         .is_some_and(|(first, fact)| first.start_us <= fact)
         && last
             .zip(facts().max())
             .is_some_and(|(last, fact)| last.end_us + 1_000 >= fact);
-    let expected = &act.expected;
-    let ok = act.load.sent.len() >= expected.requests_min
+    let expected = &scenario.expected;
+    let ok = scenario.load.sent.len() >= expected.requests_min
         && rate >= expected.rate_min_per_s
-        && act.connections >= expected.connections_min
+        && scenario.connections >= expected.connections_min
         && covers;
-    let mut why = format!(
+    let mut detail = format!(
         "{} requests, {rate:.0}/s on {} connections (minimum: {}, {:.0}/s, {})",
-        act.load.sent.len(),
-        act.connections,
+        scenario.load.sent.len(),
+        scenario.connections,
         expected.requests_min,
         expected.rate_min_per_s,
         expected.connections_min
     );
     if !covers {
-        why.push_str("; the load did not cover every step of the plan");
+        detail.push_str("; the load did not cover every step of the plan");
     }
     Verdict {
-        what: "load",
+        name: "load",
         ok,
-        why,
+        detail,
     }
 }
 
-fn writes(act: &Act) -> Verdict {
-    let acknowledged = act.load.acknowledged.len();
-    let complete = act.read_back.checked == acknowledged && acknowledged >= act.expected.writes_min;
-    let mut why = format!(
+fn writes(scenario: &ScenarioResult) -> Verdict {
+    let acknowledged = scenario.load.acknowledged.len();
+    let complete =
+        scenario.read_back.checked == acknowledged && acknowledged >= scenario.expected.writes_min;
+    let mut detail = format!(
         "{} of {acknowledged} acknowledged writes (minimum: {}) read back from the node that accepted them, {} lost",
-        act.read_back.checked,
-        act.expected.writes_min,
-        act.read_back.lost.len()
+        scenario.read_back.checked,
+        scenario.expected.writes_min,
+        scenario.read_back.lost.len()
     );
-    if let Some(first) = act.read_back.lost.first() {
-        why.push_str(&format!("; first loss: {first}"));
+    if let Some(first) = scenario.read_back.lost.first() {
+        detail.push_str(&format!("; first loss: {first}"));
     }
     Verdict {
-        what: "writes",
-        ok: complete && (act.read_back.lost.is_empty() || act.expected.failures == Failures::Shown),
-        why,
+        name: "writes",
+        ok: complete
+            && (scenario.read_back.lost.is_empty()
+                || scenario.expected.failures == FailurePolicy::Tolerated),
+        detail,
     }
 }
 
-fn down_together(act: &Act) -> Verdict {
-    let (most, at_ms) = act.seen.down_together_max(act.from_ms, act.to_ms);
-    let limit = act.expected.down_together_max;
+fn availability(scenario: &ScenarioResult) -> Verdict {
+    let (most, at_ms) = scenario
+        .observations
+        .max_unavailable(scenario.from_ms, scenario.to_ms);
+    let limit = scenario.expected.max_unavailable;
     let at = format!(
         "+{:.2} s",
-        at_ms.saturating_sub(act.from_ms) as f64 / 1_000.0
+        at_ms.saturating_sub(scenario.from_ms) as f64 / 1_000.0
     );
-    let why = match most {
+    let detail = match most {
         0 => "every database stayed healthy".to_owned(),
         _ => format!("at most {most} unhealthy at once (first at {at}; limit: {limit})"),
     };
     Verdict {
-        what: "availability",
+        name: "availability",
         ok: most <= limit,
-        why,
+        detail,
     }
 }
 
-fn starts(act: &Act) -> Verdict {
-    let found = each_database(act, |name, expected| {
-        let starts = act.seen.starts(name, act.from_ms);
+fn starts(scenario: &ScenarioResult) -> Verdict {
+    let found = each_database(scenario, |name, expected| {
+        let starts = scenario.observations.starts(name, scenario.from_ms);
         (
             starts == expected.starts,
             format!("{name} {starts}"),
@@ -248,37 +256,41 @@ fn starts(act: &Act) -> Verdict {
         )
     });
     Verdict {
-        what: "starts",
+        name: "starts",
         ..found
     }
 }
 
-fn digests_at_the_end(act: &Act) -> Verdict {
-    let found = each_database(act, |name, expected| {
-        let digest = act
-            .seen
+fn final_digests(scenario: &ScenarioResult) -> Verdict {
+    let found = each_database(scenario, |name, expected| {
+        let digest = scenario
+            .observations
             .running(name)
             .and_then(|process| process.digest.as_deref())
             .unwrap_or("unknown");
         (
             digest == expected.digest,
-            format!("{name} {}", short(digest)),
-            short(&expected.digest).to_owned(),
+            format!("{name} {}", short_digest(digest)),
+            short_digest(&expected.digest).to_owned(),
         )
     });
     Verdict {
-        what: "digests",
+        name: "digests",
         ..found
     }
 }
 
-fn digests_always(act: &Act) -> Verdict {
-    let allowed = &act.expected.digests_allowed;
-    let strangers: Vec<String> = act
-        .seen
+fn only_allowed_binaries(scenario: &ScenarioResult) -> Verdict {
+    let allowed = &scenario.expected.digests_allowed;
+    let unexpected: Vec<String> = scenario
+        .observations
         .processes
         .iter()
-        .filter(|process| process.ended_at_ms.is_none_or(|ended| ended >= act.from_ms))
+        .filter(|process| {
+            process
+                .ended_at_ms
+                .is_none_or(|ended| ended >= scenario.from_ms)
+        })
         .filter(|process| {
             !process
                 .digest
@@ -286,32 +298,35 @@ fn digests_always(act: &Act) -> Verdict {
                 .is_some_and(|digest| allowed.contains(digest))
         })
         .map(|process| {
-            let digest = process.digest.as_deref().map_or("an unknown binary", short);
+            let digest = process
+                .digest
+                .as_deref()
+                .map_or("an unknown binary", short_digest);
             format!(
                 "{} ran {digest} (pid {})",
-                process.database, process.life.pid
+                process.database, process.instance.pid
             )
         })
         .collect();
-    let ok = strangers.is_empty();
-    let why = if ok {
+    let ok = unexpected.is_empty();
+    let detail = if ok {
         "only expected binaries ran".to_owned()
     } else {
-        strangers.join("; ")
+        unexpected.join("; ")
     };
     Verdict {
-        what: "binaries",
+        name: "binaries",
         ok,
-        why,
+        detail,
     }
 }
 
-fn versions(act: &Act) -> Verdict {
-    let found = each_database(act, |name, expected| {
-        let version = match act.seen.health_at(name, act.to_ms) {
+fn versions(scenario: &ScenarioResult) -> Verdict {
+    let found = each_database(scenario, |name, expected| {
+        let version = match scenario.observations.health_at(name, scenario.to_ms) {
             Some(Health::Healthy { version }) => version.clone(),
-            Some(Health::Sick { answer }) => format!("unhealthy ({answer})"),
-            Some(Health::Silent) | None => "unreachable".to_owned(),
+            Some(Health::Unhealthy { response: answer }) => format!("unhealthy ({answer})"),
+            Some(Health::Unreachable) | None => "unreachable".to_owned(),
         };
         (
             version == expected.version,
@@ -320,47 +335,50 @@ fn versions(act: &Act) -> Verdict {
         )
     });
     Verdict {
-        what: "versions",
+        name: "versions",
         ..found
     }
 }
 
-fn observer_was_awake(act: &Act) -> Verdict {
-    let gap_ms = act.seen.scan_gap_ms_max;
-    let ok = act.seen.scans > 0 && gap_ms <= SCAN_GAP_MS_MAX;
-    let why = format!(
+fn observer_coverage(scenario: &ScenarioResult) -> Verdict {
+    let gap_ms = scenario.observations.scan_gap_ms_max;
+    let ok = scenario.observations.scans > 0 && gap_ms <= SCAN_GAP_MS_MAX;
+    let detail = format!(
         "{} scans of the process list, longest gap {gap_ms} ms",
-        act.seen.scans
+        scenario.observations.scans
     );
     Verdict {
-        what: "observer",
+        name: "observer",
         ok,
-        why,
+        detail,
     }
 }
 
 /// Combines a check on each database into one verdict. `check` returns whether it passed, the
 /// observed value and the expected value.
-fn each_database(act: &Act, ask: impl Fn(&str, &Database) -> (bool, String, String)) -> Verdict {
-    let mut ok = !act.expected.databases.is_empty();
+fn each_database(
+    scenario: &ScenarioResult,
+    check: impl Fn(&str, &ExpectedDatabase) -> (bool, String, String),
+) -> Verdict {
+    let mut ok = !scenario.expected.databases.is_empty();
     let mut parts = Vec::new();
-    for (name, expected) in &act.expected.databases {
-        let (fits, found, asked) = ask(name, expected);
-        ok &= fits;
-        parts.push(if fits {
+    for (name, expected) in &scenario.expected.databases {
+        let (passed, found, wanted) = check(name, expected);
+        ok &= passed;
+        parts.push(if passed {
             found
         } else {
-            format!("{found} instead of {asked}")
+            format!("{found} instead of {wanted}")
         });
     }
     Verdict {
-        what: "",
+        name: "",
         ok,
-        why: parts.join(", "),
+        detail: parts.join(", "),
     }
 }
 
 /// Returns the first 12 characters of a digest, which is enough to distinguish test releases.
-pub fn short(digest: &str) -> &str {
+pub fn short_digest(digest: &str) -> &str {
     digest.get(..12).unwrap_or(digest)
 }

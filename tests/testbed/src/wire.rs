@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 /// Responses in tests are small, so a larger one is treated as an error.
-const ANSWER_LEN_MAX: usize = 4 * 1024 * 1024;
+const RESPONSE_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// The reason that a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,15 +50,15 @@ impl std::error::Error for Error {}
 
 /// One HTTP connection. Dropping it closes the socket, even while a response is pending.
 #[derive(Debug)]
-pub struct Link {
+pub struct Connection {
     to: String,
     sender: SendRequest<Full<Bytes>>,
     driver: JoinHandle<()>,
 }
 
-impl Link {
-    pub async fn connect(to: &str, limit: Duration) -> Result<Self, Error> {
-        within(to, limit, Self::connect_unbounded(to)).await
+impl Connection {
+    pub async fn connect(to: &str, timeout: Duration) -> Result<Self, Error> {
+        with_timeout(to, timeout, Self::connect_unbounded(to)).await
     }
 
     /// Returns false if the peer is known to have closed the connection. A close may still be in
@@ -68,13 +68,13 @@ impl Link {
     }
 
     /// Sends one request and reads the whole response. Discard the connection after an error.
-    pub async fn exchange(
+    pub async fn send(
         &mut self,
         request: Request<Full<Bytes>>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Response<Bytes>, Error> {
         let to = self.to.clone();
-        within(&to, limit, self.exchange_unbounded(request)).await
+        with_timeout(&to, timeout, self.send_unbounded(request)).await
     }
 
     async fn connect_unbounded(to: &str) -> Result<Self, Error> {
@@ -91,7 +91,7 @@ impl Link {
             .map_err(|error| failed(error.to_string()))?;
         let (sender, connection) = handshake(TokioIo::new(stream))
             .await
-            .map_err(|error| failed(explain(&error)))?;
+            .map_err(|error| failed(describe_error(&error)))?;
         let driver = tokio::spawn(async move {
             // Any error is also returned to the caller that awaits a response.
             let _ = connection.await;
@@ -103,41 +103,41 @@ impl Link {
         })
     }
 
-    async fn exchange_unbounded(
+    async fn send_unbounded(
         &mut self,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Bytes>, Error> {
-        let broke = |why: String| Error::Exchange {
+        let request_error = |why: String| Error::Exchange {
             to: self.to.clone(),
             why,
         };
         self.sender
             .ready()
             .await
-            .map_err(|error| broke(explain(&error)))?;
-        let answer = self
+            .map_err(|error| request_error(describe_error(&error)))?;
+        let response = self
             .sender
             .send_request(request)
             .await
-            .map_err(|error| broke(explain(&error)))?;
-        let (head, body) = answer.into_parts();
-        let body = Limited::new(body, ANSWER_LEN_MAX)
+            .map_err(|error| request_error(describe_error(&error)))?;
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, RESPONSE_LEN_MAX)
             .collect()
             .await
-            .map_err(|error| broke(error.to_string()))?
+            .map_err(|error| request_error(error.to_string()))?
             .to_bytes();
         Ok(Response::from_parts(head, body))
     }
 }
 
-impl Drop for Link {
+impl Drop for Connection {
     fn drop(&mut self) {
         self.driver.abort();
     }
 }
 
 /// Sends a GET on a new connection.
-pub async fn get(to: &str, path: &str, limit: Duration) -> Result<(StatusCode, Bytes), Error> {
+pub async fn get(to: &str, path: &str, timeout: Duration) -> Result<(StatusCode, Bytes), Error> {
     let request = Request::get(path)
         .header("host", to)
         .header("connection", "close")
@@ -147,28 +147,30 @@ pub async fn get(to: &str, path: &str, limit: Duration) -> Result<(StatusCode, B
             why: error.to_string(),
         })?;
     let exchange = async {
-        let mut link = Link::connect_unbounded(to).await?;
-        link.exchange_unbounded(request).await
+        let mut connection = Connection::connect_unbounded(to).await?;
+        connection.send_unbounded(request).await
     };
-    let answer = within(to, limit, exchange).await?;
-    Ok((answer.status(), answer.into_body()))
+    let response = with_timeout(to, timeout, exchange).await?;
+    Ok((response.status(), response.into_body()))
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     to: &str,
-    limit: Duration,
+    timeout: Duration,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    tokio::time::timeout(limit, work).await.unwrap_or_else(|_| {
-        Err(Error::Timeout {
-            to: to.to_owned(),
-            after_ms: limit.as_millis() as u64,
+    tokio::time::timeout(timeout, work)
+        .await
+        .unwrap_or_else(|_| {
+            Err(Error::Timeout {
+                to: to.to_owned(),
+                after_ms: timeout.as_millis() as u64,
+            })
         })
-    })
 }
 
 /// Formats a hyper error with its source, which holds the useful detail such as "connection reset".
-fn explain(error: &hyper::Error) -> String {
+fn describe_error(error: &hyper::Error) -> String {
     match std::error::Error::source(error) {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),

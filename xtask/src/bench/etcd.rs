@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::step::{Failure, answer, at, succeeds};
+use crate::step::{Failure, capture_stdout, error_at, succeeds};
 
 const MEMBERS: usize = 3;
 /// `USER_HZ`, the unit of CPU time in `/proc/PID/stat`.
 const TICKS_PER_S: f64 = 100.0;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running cluster. Dropping it kills the members and deletes their data.
 pub struct Etcd {
@@ -29,8 +29,8 @@ struct Member {
 impl Etcd {
     pub fn start() -> Result<Self, Failure> {
         if !succeeds(Command::new("etcdctl").arg("version")) {
-            let what = "etcd is missing: run `apt-get install etcd-server etcd-client`, or put etcd and etcdctl on PATH";
-            return Err(Failure(what.to_owned()));
+            let message = "etcd is missing: run `apt-get install etcd-server etcd-client`, or put etcd and etcdctl on PATH";
+            return Err(Failure(message.to_owned()));
         }
         let member = |number| {
             Ok(Member {
@@ -45,15 +45,15 @@ impl Etcd {
             directory: std::env::temp_dir().join(format!("bench-etcd-{}", std::process::id())),
         };
         for index in 0..MEMBERS {
-            etcd.run(index)?;
+            etcd.start_member(index)?;
         }
-        etcd.accepts()?;
+        etcd.wait_for_write()?;
         Ok(etcd)
     }
 
-    fn run(&mut self, index: usize) -> Result<(), Failure> {
+    fn start_member(&mut self, index: usize) -> Result<(), Failure> {
         let members = self.members.iter();
-        let peers = members.map(|one| format!("{}=http://{}", one.name, one.peer));
+        let peers = members.map(|entry| format!("{}=http://{}", entry.name, entry.peer));
         let peers = peers.collect::<Vec<_>>().join(",");
         let Some(member) = self.members.get_mut(index) else {
             return Ok(());
@@ -71,28 +71,28 @@ impl Etcd {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn();
-        member.process = Some(process.map_err(at("etcd"))?);
+        member.process = Some(process.map_err(error_at("etcd"))?);
         Ok(())
     }
 
     /// Returns an `etcdctl` command whose endpoints are the running members.
-    fn control(&self) -> Command {
-        let running = self.members.iter().filter(|one| one.process.is_some());
-        let clients: Vec<&str> = running.map(|one| one.client.as_str()).collect();
-        let mut control = Command::new("etcdctl");
-        control.env("ETCDCTL_API", "3");
-        control.args(["--endpoints", &clients.join(",")]);
-        control
+    fn etcdctl(&self) -> Command {
+        let running = self.members.iter().filter(|entry| entry.process.is_some());
+        let clients: Vec<&str> = running.map(|entry| entry.client.as_str()).collect();
+        let mut etcdctl = Command::new("etcdctl");
+        etcdctl.env("ETCDCTL_API", "3");
+        etcdctl.args(["--endpoints", &clients.join(",")]);
+        etcdctl
     }
 
     /// Retries a write until it succeeds, and returns how long that took.
-    fn accepts(&self) -> Result<Duration, Failure> {
-        let began = now();
-        while began.elapsed() < PATIENCE {
-            let mut put = self.control();
+    fn wait_for_write(&self) -> Result<Duration, Failure> {
+        let started = now();
+        while started.elapsed() < TIMEOUT {
+            let mut put = self.etcdctl();
             put.args(["--command-timeout", "300ms", "--dial-timeout", "300ms"]);
             if succeeds(put.args(["put", "key", "value"])) {
-                return Ok(began.elapsed());
+                return Ok(started.elapsed());
             }
         }
         Err(Failure(
@@ -101,16 +101,16 @@ impl Etcd {
     }
 
     fn leader(&self) -> Result<usize, Failure> {
-        let began = now();
-        while began.elapsed() < PATIENCE {
+        let started = now();
+        while started.elapsed() < TIMEOUT {
             // One line per member: endpoint, ID, version, size, is leader, and more.
-            let told = answer(self.control().args(["endpoint", "status"]))?;
-            let leads = |line: &&str| line.split(", ").nth(4) == Some("true");
-            let leader = told
+            let output = capture_stdout(self.etcdctl().args(["endpoint", "status"]))?;
+            let is_leader = |line: &&str| line.split(", ").nth(4) == Some("true");
+            let leader = output
                 .lines()
-                .find(leads)
+                .find(is_leader)
                 .and_then(|line| line.split(',').next());
-            let index = |client: &str| self.members.iter().position(|one| one.client == client);
+            let index = |client: &str| self.members.iter().position(|entry| entry.client == client);
             if let Some(index) = leader.and_then(index) {
                 return Ok(index);
             }
@@ -119,7 +119,7 @@ impl Etcd {
     }
 
     /// Returns the leader's client address as `host:port`.
-    pub fn leads_at(&self) -> Result<String, Failure> {
+    pub fn leader_address(&self) -> Result<String, Failure> {
         let leader = self.members.get(self.leader()?);
         let leader = leader.map(|leader| leader.client.clone());
         leader.ok_or_else(|| Failure("etcd has no leader".to_owned()))
@@ -127,47 +127,50 @@ impl Etcd {
 
     /// Kills the leader `count` times. Returns the median time from the kill to the next successful
     /// write, in milliseconds, minus the time of a normal write.
-    pub fn failovers(&mut self, count: usize) -> Result<f64, Failure> {
-        let mut took = Vec::new();
+    pub fn measure_failover(&mut self, count: usize) -> Result<f64, Failure> {
+        let mut samples = Vec::new();
         for _ in 0..count {
-            let anyway = self.accepts()?;
+            let normal_write = self.wait_for_write()?;
             let leader = self.leader()?;
             let process = self
                 .members
                 .get_mut(leader)
-                .and_then(|one| one.process.take());
+                .and_then(|entry| entry.process.take());
             if let Some(mut process) = process {
-                process.kill().map_err(at("etcd"))?;
-                took.push(self.accepts()?.saturating_sub(anyway));
-                process.wait().map_err(at("etcd"))?;
+                process.kill().map_err(error_at("etcd"))?;
+                samples.push(self.wait_for_write()?.saturating_sub(normal_write));
+                process.wait().map_err(error_at("etcd"))?;
             }
-            self.run(leader)?;
+            self.start_member(leader)?;
         }
-        took.sort_unstable();
-        let median = took.get(took.len() / 2).copied().unwrap_or_default();
+        samples.sort_unstable();
+        let median = samples.get(samples.len() / 2).copied().unwrap_or_default();
         Ok(median.as_secs_f64() * 1_000.0)
     }
 
     /// Measures the idle followers. Returns their highest CPU use, as a percentage of one core, and
     /// their highest resident memory in KiB.
-    pub fn idle(&self, lasts: Duration) -> Result<(f64, f64), Failure> {
+    pub fn measure_idle(&self, duration: Duration) -> Result<(f64, f64), Failure> {
         let leader = self.leader()?;
         let members = self.members.iter().enumerate();
         let followers = members.filter(|(index, _)| *index != leader);
-        let pids = followers.filter_map(|(_, one)| Some(one.process.as_ref()?.id()));
+        let pids = followers.filter_map(|(_, entry)| Some(entry.process.as_ref()?.id()));
         let pids: Vec<u32> = pids.collect();
-        let before: Vec<f64> = pids.iter().map(|pid| ticks(*pid)).collect();
+        let before: Vec<f64> = pids.iter().map(|pid| cpu_ticks(*pid)).collect();
         #[expect(
             clippy::disallowed_methods,
             reason = "the benchmark samples a real time interval"
         )]
-        std::thread::sleep(lasts);
+        std::thread::sleep(duration);
         let busy = pids.iter().zip(before);
         let busy = busy
-            .map(|(pid, before)| ticks(*pid) - before)
+            .map(|(pid, before)| cpu_ticks(*pid) - before)
             .fold(0.0, f64::max);
-        let memory = pids.iter().map(|pid| resident(*pid)).fold(0.0, f64::max);
-        Ok((busy / TICKS_PER_S / lasts.as_secs_f64() * 100.0, memory))
+        let memory = pids
+            .iter()
+            .map(|pid| resident_kib(*pid))
+            .fold(0.0, f64::max);
+        Ok((busy / TICKS_PER_S / duration.as_secs_f64() * 100.0, memory))
     }
 }
 
@@ -176,7 +179,7 @@ impl Drop for Etcd {
         for process in self
             .members
             .iter_mut()
-            .filter_map(|one| one.process.as_mut())
+            .filter_map(|entry| entry.process.as_mut())
         {
             let _ = (process.kill(), process.wait());
         }
@@ -193,14 +196,14 @@ fn now() -> Instant {
 }
 
 /// User and system time (proc_pid_stat(5), fields 14 and 15).
-fn ticks(pid: u32) -> f64 {
+fn cpu_ticks(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default();
     let fields = fields.split_whitespace().skip(11).take(2);
     fields.filter_map(|field| field.parse::<f64>().ok()).sum()
 }
 
-fn resident(pid: u32) -> f64 {
+fn resident_kib(pid: u32) -> f64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let number = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
@@ -208,7 +211,7 @@ fn resident(pid: u32) -> f64 {
 }
 
 fn free_address() -> Result<String, Failure> {
-    let listener = TcpListener::bind("127.0.0.1:0").map_err(at("a port"))?;
-    let address = listener.local_addr().map_err(at("a port"))?;
+    let listener = TcpListener::bind("127.0.0.1:0").map_err(error_at("a port"))?;
+    let address = listener.local_addr().map_err(error_at("a port"))?;
     Ok(address.to_string())
 }

@@ -10,158 +10,161 @@ mod ours;
 use std::time::Duration;
 
 use etcd::Etcd;
-use ours::{Tests, demo_s};
+use ours::{Benchmarks, time_demo};
 
 use crate::setup;
-use crate::step::{Failure, say};
+use crate::step::{Failure, log};
 
 /// Number of leader kills measured, for each of etcd and aegis-updates.
 const KILLS: usize = 20;
 const IDLE_S: u64 = 30;
 /// How much longer than in a manual update a node may be out of rotation.
-const AWAY_MORE_MS: f64 = 50.0;
+const OUT_OF_ROTATION_MARGIN_MS: f64 = 50.0;
 
 /// One row of the table: a measurement and its baseline. Lower is better.
 struct Row {
-    what: &'static str,
+    label: &'static str,
     ours: f64,
-    theirs: f64,
-    beside: &'static str,
+    baseline: f64,
+    baseline_name: &'static str,
     unit: &'static str,
     /// The highest acceptable ratio of `ours` to `baseline`.
-    most: f64,
+    max_ratio: f64,
 }
 
 impl Row {
     /// Creates a row that shows a baseline but is judged against the absolute `target`.
-    fn up_to(
-        what: &'static str,
+    fn with_baseline(
+        label: &'static str,
         ours: f64,
-        (theirs, beside): (f64, &'static str),
-        bar: f64,
+        (baseline, baseline_name): (f64, &'static str),
+        target: f64,
         unit: &'static str,
     ) -> Self {
         Self {
-            what,
+            label,
             ours,
-            theirs,
-            beside,
+            baseline,
+            baseline_name,
             unit,
-            most: bar / theirs,
+            max_ratio: target / baseline,
         }
     }
 
     /// Creates a row that has no baseline and is compared with `target` only.
-    fn alone(what: &'static str, ours: f64, bar: f64, unit: &'static str) -> Self {
-        Self::up_to(what, ours, (bar, "target"), bar, unit)
+    fn with_target(label: &'static str, ours: f64, target: f64, unit: &'static str) -> Self {
+        Self::with_baseline(label, ours, (target, "target"), target, unit)
     }
 }
 
-pub fn verb(arguments: &[String]) -> Result<(), Failure> {
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if !arguments.is_empty() {
         return Err(Failure("bench takes no arguments".to_owned()));
     }
-    let ready = setup::ready()?;
-    let tests = Tests::built(&ready)?;
-    let mut rows = rolls(&tests)?;
-    rows.extend(beside_etcd(&tests)?);
-    rows.extend(growth(&tests)?);
-    rows.push(Row::alone(
+    let build_env = setup::build_env()?;
+    let tests = Benchmarks::build(&build_env)?;
+    let mut rows = roll_rows(&tests)?;
+    rows.extend(etcd_rows(&tests)?);
+    rows.extend(growth_rows(&tests)?);
+    rows.push(Row::with_target(
         "P7 demo from a fresh clone",
-        demo_s(&ready)?,
+        time_demo(&build_env)?,
         120.0,
         "s",
     ));
-    rows.sort_by_key(|row| row.what.get(..2));
-    print!("{}", table(&rows));
+    rows.sort_by_key(|row| row.label.get(..2));
+    print!("{}", format_table(&rows));
     Ok(())
 }
 
-fn rolls(tests: &Tests) -> Result<Vec<Row>, Failure> {
-    let away = tests.of_daemons("measure::away::away", ("N", "5"))?;
-    let shared = tests.of_daemons("measure::sharing::sharing", ("MEGABYTES", "200"))?;
-    let (by_hand, curl) = (value(&away, "by_hand_ms")?, value(&shared, "plain_ms")?);
+fn roll_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
+    let away = tests.run_daemon_benchmark("measure::away::away", ("N", "5"))?;
+    let shared = tests.run_daemon_benchmark("measure::sharing::sharing", ("MEGABYTES", "200"))?;
+    let (manual, curl) = (
+        find_value(&away, "by_hand_ms")?,
+        find_value(&shared, "plain_ms")?,
+    );
     Ok(vec![
-        Row::up_to(
+        Row::with_baseline(
             "P0 time out of rotation per node (median)",
-            value(&away, "rolled_ms")?,
-            (by_hand, "manual update"),
-            by_hand + AWAY_MORE_MS,
+            find_value(&away, "rolled_ms")?,
+            (manual, "manual update"),
+            manual + OUT_OF_ROTATION_MARGIN_MS,
             "ms",
         ),
-        Row::alone(
+        Row::with_target(
             "P1 overhead per node (median)",
-            value(&away, "own_ms")?,
+            find_value(&away, "own_ms")?,
             50.0,
             "ms",
         ),
-        Row::up_to(
+        Row::with_baseline(
             "P4 download of 200 MB to three hosts",
-            value(&shared, "shared_ms")?,
+            find_value(&shared, "shared_ms")?,
             (curl, "curl and sha256sum on three hosts"),
             curl / 0.9,
             "ms",
         ),
-        Row::alone(
+        Row::with_target(
             "P4 share of the file read from the origin",
-            100.0 * value(&shared, "origin_sent")?,
+            100.0 * find_value(&shared, "origin_sent")?,
             110.0,
             "%",
         ),
     ])
 }
 
-fn beside_etcd(tests: &Tests) -> Result<Vec<Row>, Failure> {
+fn etcd_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
     let mut etcd = Etcd::start()?;
-    say("etcd: measuring idle cost, then failover");
-    let (cpu, memory) = etcd.idle(Duration::from_secs(IDLE_S))?;
-    let failover = etcd.failovers(KILLS)?;
-    let mut rows = commits(&tests.commits(&etcd.leads_at()?)?)?;
+    log("etcd: measuring idle cost, then failover");
+    let (cpu, memory) = etcd.measure_idle(Duration::from_secs(IDLE_S))?;
+    let failover = etcd.measure_failover(KILLS)?;
+    let mut rows = commit_rows(&tests.run_commits(&etcd.leader_address()?)?)?;
     drop(etcd);
     let (kills, seconds) = (KILLS.to_string(), IDLE_S.to_string());
-    let killed = tests.of_daemons("measure::failover::failover", ("N", &kills))?;
-    say(format!(
+    let killed = tests.run_daemon_benchmark("measure::failover::failover", ("N", &kills))?;
+    log(format!(
         "the `members` check blocked progress after {} of {KILLS} kills; P2 covers the others",
-        value(&killed, "gated")?
+        find_value(&killed, "gated")?
     ));
-    let handed = tests.of_daemons("measure::leadership::handoff", ("N", &kills))?;
-    let idle = tests.of_daemons("measure::idle::idle", ("SECONDS", &seconds))?;
-    let most = |name| {
+    let handoff = tests.run_daemon_benchmark("measure::leadership::handoff", ("N", &kills))?;
+    let idle = tests.run_daemon_benchmark("measure::idle::idle", ("SECONDS", &seconds))?;
+    let max = |name| {
         let followers = idle.lines().filter(|line| line.contains("leads=false"));
         followers
-            .filter_map(|line| number(line, name))
+            .filter_map(|line| parse_field(line, name))
             .fold(f64::NAN, f64::max)
     };
     rows.extend([
-        Row::up_to(
+        Row::with_baseline(
             "P2 leader kill to next entry (median)",
-            value(&killed, "median_ms")?,
+            find_value(&killed, "median_ms")?,
             (failover, "etcd"),
             700.0,
             "ms",
         ),
-        Row::alone(
+        Row::with_target(
             "P2 leader kill to next entry (maximum)",
-            value(&killed, "max_ms")?,
+            find_value(&killed, "max_ms")?,
             1_500.0,
             "ms",
         ),
-        Row::alone(
+        Row::with_target(
             "P2 planned handoff (median)",
-            value(&handed, "median_ms")?,
+            find_value(&handoff, "median_ms")?,
             50.0,
             "ms",
         ),
-        Row::up_to(
+        Row::with_baseline(
             "P5 idle follower, share of one core",
-            most("core"),
+            max("core"),
             (cpu, "etcd"),
             0.5,
             "%",
         ),
-        Row::up_to(
+        Row::with_baseline(
             "P5 idle follower, memory",
-            most("resident") / 1024.0,
+            max("resident") / 1024.0,
             (memory / 1024.0, "etcd"),
             24.0,
             "MiB",
@@ -170,30 +173,36 @@ fn beside_etcd(tests: &Tests) -> Result<Vec<Row>, Failure> {
     Ok(rows)
 }
 
-fn growth(tests: &Tests) -> Result<Vec<Row>, Failure> {
+fn growth_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
     let (nodes, history) = (
-        tests.growth("growth::nodes")?,
-        tests.growth("growth::history")?,
+        tests.run_growth("growth::nodes")?,
+        tests.run_growth("growth::history")?,
     );
-    let each = |what, name: &str, unit| {
+    let each = |label, name: &str, unit| {
         let (few, many) = (
-            value(&nodes, &format!("{name}_10"))?,
-            value(&nodes, &format!("{name}_1000"))?,
+            find_value(&nodes, &format!("{name}_10"))?,
+            find_value(&nodes, &format!("{name}_1000"))?,
         );
-        Ok::<_, Failure>(Row::up_to(what, many, (few, "10 nodes"), few * 1.2, unit))
+        Ok::<_, Failure>(Row::with_baseline(
+            label,
+            many,
+            (few, "10 nodes"),
+            few * 1.2,
+            unit,
+        ))
     };
     Ok(vec![
         each("P6 1,000 nodes, log size per node", "bytes", "B")?,
         each("P6 1,000 nodes, CPU per node", "cpu_ms", "ms")?,
-        Row::alone(
+        Row::with_target(
             "P6 100,000 plans, status (p99)",
-            value(&history, "status_ms")?,
+            find_value(&history, "status_ms")?,
             5.0,
             "ms",
         ),
-        Row::alone(
+        Row::with_target(
             "P6 100,000 plans, restart",
-            value(&history, "restart_ms")?,
+            find_value(&history, "restart_ms")?,
             2_000.0,
             "ms",
         ),
@@ -202,38 +211,39 @@ fn growth(tests: &Tests) -> Result<Vec<Row>, Failure> {
 
 /// Builds the write throughput and latency rows from the output of `measure::commits`. Each writer
 /// waits for one write to commit before it sends the next.
-fn commits(told: &str) -> Result<Vec<Row>, Failure> {
+fn commit_rows(output: &str) -> Result<Vec<Row>, Failure> {
     let found = |who: &str, writers: &str, name: &str| {
         let (who, writers) = (format!("who={who} "), format!("writers={writers} "));
-        let mut lines = told.lines();
+        let mut lines = output.lines();
         let line = lines.find(|line| line.contains(&who) && line.contains(&writers));
         let missing = || {
             Failure(format!(
-                "{name} is missing from the benchmark output:\n{told}"
+                "{name} is missing from the benchmark output:\n{output}"
             ))
         };
-        line.and_then(|line| number(line, name)).ok_or_else(missing)
+        line.and_then(|line| parse_field(line, name))
+            .ok_or_else(missing)
     };
-    let row = |what, writers, name, unit, most| {
+    let row = |label, writers, name, unit, max| {
         Ok::<_, Failure>(Row {
-            what,
+            label,
             ours: found("ours", writers, name)?,
-            theirs: found("etcd", writers, name)?,
-            beside: "etcd",
+            baseline: found("etcd", writers, name)?,
+            baseline_name: "etcd",
             unit,
-            most,
+            max_ratio: max,
         })
     };
     // Convert a rate to time per write, so that lower is better in every row.
-    let rate = |what, writers, least: f64| {
-        let Row { ours, theirs, .. } = row(what, writers, "rate", "", 0.0)?;
+    let rate = |label, writers, min_speedup: f64| {
+        let Row { ours, baseline, .. } = row(label, writers, "rate", "", 0.0)?;
         Ok::<_, Failure>(Row {
-            what,
+            label,
             ours: 1_000_000.0 / ours,
-            theirs: 1_000_000.0 / theirs,
-            beside: "etcd",
+            baseline: 1_000_000.0 / baseline,
+            baseline_name: "etcd",
             unit: "µs",
-            most: 1.0 / least,
+            max_ratio: 1.0 / min_speedup,
         })
     };
     Ok(vec![
@@ -245,8 +255,8 @@ fn commits(told: &str) -> Result<Vec<Row>, Failure> {
     ])
 }
 
-fn value(text: &str, name: &str) -> Result<f64, Failure> {
-    let found = text.lines().find_map(|line| number(line, name));
+fn find_value(text: &str, name: &str) -> Result<f64, Failure> {
+    let found = text.lines().find_map(|line| parse_field(line, name));
     found.ok_or_else(|| {
         Failure(format!(
             "{name} is missing from the benchmark output:\n{text}"
@@ -255,29 +265,29 @@ fn value(text: &str, name: &str) -> Result<f64, Failure> {
 }
 
 /// Parses the number in a field such as `name=12.5%`.
-fn number(line: &str, name: &str) -> Option<f64> {
+fn parse_field(line: &str, name: &str) -> Option<f64> {
     let mut words = line.split_whitespace();
-    let value = words.find_map(|word| word.strip_prefix(name)?.strip_prefix('='))?;
-    value.trim_end_matches('%').parse().ok()
+    let find_value = words.find_map(|word| word.strip_prefix(name)?.strip_prefix('='))?;
+    find_value.trim_end_matches('%').parse().ok()
 }
 
-fn table(rows: &[Row]) -> String {
+fn format_table(rows: &[Row]) -> String {
     let mut text =
         "| Measurement | aegis-updates | Baseline | Ratio | Maximum ratio |\n|---|---|---|---|---|\n"
             .to_owned();
     for row in rows {
         let Row {
-            what,
+            label,
             ours,
-            theirs,
-            beside,
+            baseline,
+            baseline_name,
             unit,
-            most,
+            max_ratio: max,
         } = row;
-        let ratio = ours / theirs;
-        let missed = if ratio > *most { ", missed" } else { "" };
+        let ratio = ours / baseline;
+        let missed = if ratio > *max { ", missed" } else { "" };
         text += &format!(
-            "| {what} | {ours:.1} {unit} | {theirs:.1} {unit} ({beside}) | {ratio:.2} | {most:.2}{missed} |\n"
+            "| {label} | {ours:.1} {unit} | {baseline:.1} {unit} ({baseline_name}) | {ratio:.2} | {max:.2}{missed} |\n"
         );
     }
     text
@@ -288,20 +298,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_read_and_a_missed_bar_is_named() {
+    fn parses_fields_and_flags_missed_targets() {
         let line = "measure idle: n2 leads=false core=0.48% resident=18432 KiB";
-        assert_eq!(number(line, "core"), Some(0.48));
-        assert_eq!(number(line, "resident"), Some(18_432.0));
-        assert_eq!(number(line, "sident"), None);
+        assert_eq!(parse_field(line, "core"), Some(0.48));
+        assert_eq!(parse_field(line, "resident"), Some(18_432.0));
+        assert_eq!(parse_field(line, "sident"), None);
         let row = |ours| Row {
-            what: "this",
+            label: "this",
             ours,
-            theirs: 2.0,
-            beside: "that",
+            baseline: 2.0,
+            baseline_name: "that",
             unit: "ms",
-            most: 1.0,
+            max_ratio: 1.0,
         };
-        let text = table(&[row(1.0), row(3.0)]);
+        let text = format_table(&[row(1.0), row(3.0)]);
         assert!(text.contains("| 0.50 | 1.00 |") && text.contains("| 1.50 | 1.00, missed |"));
     }
 }

@@ -2,15 +2,15 @@
 //!
 //! The source patches are in `changes.rs` and `orders.rs`. A test checks that they match this list.
 
-pub struct Canary {
+pub struct SeededBug {
     pub name: &'static str,
-    pub nets: &'static [Net],
+    pub detectors: &'static [Detector],
 }
 
 /// A test that should fail while a bug is enabled.
-pub enum Net {
+pub enum Detector {
     /// The simulation, starting at seed 1.
-    Seeds,
+    Simulation,
     /// One test of a test binary, with extra environment variables.
     Test {
         executable: &'static str,
@@ -19,142 +19,142 @@ pub enum Net {
     },
 }
 
-const SEEDS: &[Net] = &[Net::Seeds];
-const ROUNDS: &[Net] = &[Net::Test {
+const SIMULATION: &[Detector] = &[Detector::Simulation];
+const CHAOS: &[Detector] = &[Detector::Test {
     executable: "cluster",
     test: "chaos::rounds",
     variables: &[("ROUNDS", "40")],
 }];
-const DAEMONS: &[Net] = &[Net::Test {
+const DAEMONS: &[Detector] = &[Detector::Test {
     executable: "daemons",
     test: "rounds::rounds",
     variables: &[("ROUNDS", "1"), ("FROM", "3")],
 }];
-const RESTORED: &[Net] = &[Net::Test {
+const RESTORED: &[Detector] = &[Detector::Test {
     executable: "daemons",
-    test: "restored_member::a_member_from_last_nights_backup_takes_nothing_back_and_joins_anew",
+    test: "restored_member::member_restored_from_old_backup_rejoins_without_losing_writes",
     variables: &[],
 }];
-const DAMAGE: &[Net] = &[Net::Test {
+const DAMAGE: &[Detector] = &[Detector::Test {
     executable: "sweeps",
-    test: "damage::a_flipped_bit_is_found_before_anything_rests_on_it",
+    test: "damage::flipped_bit_is_detected_before_use",
     variables: &[],
 }];
-const POINTS: &[Net] = &[Net::Test {
+const FAIL_POINTS: &[Detector] = &[Detector::Test {
     executable: "sweeps",
-    test: "fail_points::rolls::a_daemon_dies_at_each_label_of_a_roll",
+    test: "fail_points::rolls::roll_recovers_from_each_fail_point",
     variables: &[("LABELS", "state.before")],
 }];
 /// The second test needs root. The page cache outlives a process, so on a real disk only a file
 /// system shutdown reveals a missing sync.
-const POWER: &[Net] = &[
-    Net::Test {
+const POWER_CUTS: &[Detector] = &[
+    Detector::Test {
         executable: "replay",
         test: "seeds",
         variables: &[("SEEDS", "40")],
     },
-    Net::Test {
+    Detector::Test {
         executable: "sweeps",
-        test: "power::what_was_acknowledged_survives_power_cuts",
+        test: "power::acknowledged_writes_survive_power_cuts",
         variables: &[("CUTS", "10")],
     },
 ];
-const ORDER: &[Net] = &[Net::Test {
+const SWAP_ORDER: &[Detector] = &[Detector::Test {
     executable: "sweeps",
-    test: "order::a_swap_is_durable_before_the_database_is_stopped",
+    test: "order::swap_is_durable_before_database_stops",
     variables: &[],
 }];
 
-pub const CANARIES: &[Canary] = &[
-    caught_by("leader-first", SEEDS),
-    caught_by("no-health-version", SEEDS),
-    caught_by("alive-voters-counted", SEEDS),
-    caught_by("any-term-permits", SEEDS),
-    caught_by("leader-change-is-loss", SEEDS),
-    caught_by("sick-waits-for-slot", SEEDS),
-    caught_by("timeout-frees-slot", SEEDS),
-    caught_by("wall-clock-deadlines", SEEDS),
-    caught_by("old-generation-answers", SEEDS),
-    caught_by("lease-ignored", SEEDS),
-    caught_by("slot-unchecked", SEEDS),
-    caught_by("rollback-under-normal-gates", SEEDS),
-    caught_by("any-attempt", SEEDS),
-    caught_by("longest-loss-counts", SEEDS),
-    caught_by("quorum-ack-ignored", SEEDS),
-    caught_by("unknown-is-safe", SEEDS),
-    caught_by("no-restart-permit", SEEDS),
-    caught_by("drained-frees-slot", SEEDS),
-    caught_by("sickness-frees-slot", SEEDS),
-    caught_by("any-plan-permits", SEEDS),
-    caught_by("skipped-permits", SEEDS),
-    caught_by("rollback-target-moves", SEEDS),
+pub const SEEDED_BUGS: &[SeededBug] = &[
+    caught_by("leader-first", SIMULATION),
+    caught_by("no-health-version", SIMULATION),
+    caught_by("alive-voters-counted", SIMULATION),
+    caught_by("any-term-permits", SIMULATION),
+    caught_by("leader-change-is-loss", SIMULATION),
+    caught_by("sick-waits-for-slot", SIMULATION),
+    caught_by("timeout-frees-slot", SIMULATION),
+    caught_by("wall-clock-deadlines", SIMULATION),
+    caught_by("old-generation-answers", SIMULATION),
+    caught_by("lease-ignored", SIMULATION),
+    caught_by("slot-unchecked", SIMULATION),
+    caught_by("rollback-under-normal-gates", SIMULATION),
+    caught_by("any-attempt", SIMULATION),
+    caught_by("longest-loss-counts", SIMULATION),
+    caught_by("quorum-ack-ignored", SIMULATION),
+    caught_by("unknown-is-safe", SIMULATION),
+    caught_by("no-restart-permit", SIMULATION),
+    caught_by("drained-frees-slot", SIMULATION),
+    caught_by("sickness-frees-slot", SIMULATION),
+    caught_by("any-plan-permits", SIMULATION),
+    caught_by("skipped-permits", SIMULATION),
+    caught_by("rollback-target-moves", SIMULATION),
     // Derived from the required behavior alone, without looking at the suites.
-    caught_by("permit-gates-unchecked", SEEDS),
-    caught_by("revert-past-boundary", SEEDS),
-    caught_by("stale-rejoin", SEEDS),
-    caught_by("silence-is-sickness", SEEDS),
-    caught_by("mixed-is-rolled-back", SEEDS),
-    caught_by("start-not-locked", SEEDS),
-    caught_by("approvals-ignored", SEEDS),
-    caught_by("cache-floor-falls", SEEDS),
-    caught_by("writes-behind-the-fence", SEEDS),
-    caught_by("fence-stays-up", SEEDS),
-    caught_by("backups-not-awaited", SEEDS),
-    caught_by("back-past-no-return", SEEDS),
-    caught_by("quarantine-ignored", SEEDS),
-    caught_by("older-metadata-counts", SEEDS),
+    caught_by("permit-gates-unchecked", SIMULATION),
+    caught_by("revert-past-boundary", SIMULATION),
+    caught_by("stale-rejoin", SIMULATION),
+    caught_by("silence-is-sickness", SIMULATION),
+    caught_by("mixed-is-rolled-back", SIMULATION),
+    caught_by("start-not-locked", SIMULATION),
+    caught_by("approvals-ignored", SIMULATION),
+    caught_by("cache-floor-falls", SIMULATION),
+    caught_by("writes-behind-the-fence", SIMULATION),
+    caught_by("fence-stays-up", SIMULATION),
+    caught_by("backups-not-awaited", SIMULATION),
+    caught_by("back-past-no-return", SIMULATION),
+    caught_by("quarantine-ignored", SIMULATION),
+    caught_by("older-metadata-counts", SIMULATION),
     // Operator controls and guarantees to clients.
-    caught_by("hold-ignored", SEEDS),
-    caught_by("any-hold-released", SEEDS),
-    caught_by("window-ignored", SEEDS),
-    caught_by("window-end-ignored", SEEDS),
-    caught_by("canary-does-not-pause", SEEDS),
-    caught_by("canary-not-alone", SEEDS),
-    caught_by("drain-never-expires", SEEDS),
-    caught_by("override-opens-all", SEEDS),
-    caught_by("stale-preview-accepted", SEEDS),
-    caught_by("checks-no-ignored", SEEDS),
-    caught_by("checks-silence-passes", SEEDS),
-    caught_by("failed-hook-ignored", SEEDS),
-    caught_by("hooks-on-the-way-back", SEEDS),
-    caught_by("outsider-approves", SEEDS),
-    caught_by("participant-not-awaited", SEEDS),
-    caught_by("ended-approval-counts", SEEDS),
-    caught_by("revoked-token-obeyed", SEEDS),
-    caught_by("budget-for-each-plan", SEEDS),
-    caught_by("residency-misread", SEEDS),
-    caught_by("abort-ignored", SEEDS),
-    caught_by("cache-barrier-skipped", SEEDS),
-    caught_by("common-floor-ignored", SEEDS),
-    caught_by("no-drain-grace", SEEDS),
-    caught_by("writes-given-up", SEEDS),
-    caught_by("foreign-word-obeyed", SEEDS),
-    caught_by("secret-in-refusal", SEEDS),
-    caught_by("file-edited-after-start", SEEDS),
-    caught_by("editor-approves", SEEDS),
-    caught_by("token-taken-over", SEEDS),
-    caught_by("old-secret-stays", SEEDS),
-    caught_by("rotator-forgotten", SEEDS),
-    caught_by("other-labels-lost", SEEDS),
+    caught_by("hold-ignored", SIMULATION),
+    caught_by("any-hold-released", SIMULATION),
+    caught_by("window-ignored", SIMULATION),
+    caught_by("window-end-ignored", SIMULATION),
+    caught_by("canary-does-not-pause", SIMULATION),
+    caught_by("canary-not-alone", SIMULATION),
+    caught_by("drain-never-expires", SIMULATION),
+    caught_by("override-opens-all", SIMULATION),
+    caught_by("stale-preview-accepted", SIMULATION),
+    caught_by("checks-no-ignored", SIMULATION),
+    caught_by("checks-silence-passes", SIMULATION),
+    caught_by("failed-hook-ignored", SIMULATION),
+    caught_by("hooks-on-the-way-back", SIMULATION),
+    caught_by("outsider-approves", SIMULATION),
+    caught_by("participant-not-awaited", SIMULATION),
+    caught_by("ended-approval-counts", SIMULATION),
+    caught_by("revoked-token-obeyed", SIMULATION),
+    caught_by("budget-for-each-plan", SIMULATION),
+    caught_by("residency-misread", SIMULATION),
+    caught_by("abort-ignored", SIMULATION),
+    caught_by("cache-barrier-skipped", SIMULATION),
+    caught_by("common-floor-ignored", SIMULATION),
+    caught_by("no-drain-grace", SIMULATION),
+    caught_by("writes-given-up", SIMULATION),
+    caught_by("foreign-word-obeyed", SIMULATION),
+    caught_by("secret-in-refusal", SIMULATION),
+    caught_by("file-edited-after-start", SIMULATION),
+    caught_by("editor-approves", SIMULATION),
+    caught_by("token-taken-over", SIMULATION),
+    caught_by("old-secret-stays", SIMULATION),
+    caught_by("rotator-forgotten", SIMULATION),
+    caught_by("other-labels-lost", SIMULATION),
     // Bugs in the host agent and in the layers below the replicated decisions.
-    caught_by("second-look-skipped", SEEDS),
-    caught_by("left-drained", SEEDS),
-    caught_by("rename-assumed", SEEDS),
-    caught_by("new-file-stays", SEEDS),
-    caught_by("soak-ignored", SEEDS),
-    caught_by("keys-forgotten", ROUNDS),
-    caught_by("stale-reads", ROUNDS),
+    caught_by("second-look-skipped", SIMULATION),
+    caught_by("left-drained", SIMULATION),
+    caught_by("rename-assumed", SIMULATION),
+    caught_by("new-file-stays", SIMULATION),
+    caught_by("soak-ignored", SIMULATION),
+    caught_by("keys-forgotten", CHAOS),
+    caught_by("stale-reads", CHAOS),
     caught_by("skip-drain", DAEMONS),
     caught_by("old-copy-trusted", RESTORED),
     caught_by("digest-not-verified", DAMAGE),
-    caught_by("rename-not-synced", ORDER),
-    caught_by("bytes-not-synced", ORDER),
-    caught_by("applied-apart", POINTS),
-    caught_by("log-not-synced", POWER),
+    caught_by("rename-not-synced", SWAP_ORDER),
+    caught_by("bytes-not-synced", SWAP_ORDER),
+    caught_by("applied-apart", FAIL_POINTS),
+    caught_by("log-not-synced", POWER_CUTS),
 ];
 
-const fn caught_by(name: &'static str, nets: &'static [Net]) -> Canary {
-    Canary { name, nets }
+const fn caught_by(name: &'static str, detectors: &'static [Detector]) -> SeededBug {
+    SeededBug { name, detectors }
 }
 
 #[cfg(test)]
@@ -165,11 +165,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_bug_is_listed_once_and_changes_something() {
-        let changed: BTreeSet<_> = changes::all().map(|change| change.canary).collect();
-        let listed: BTreeSet<_> = CANARIES.iter().map(|canary| canary.name).collect();
+    fn every_bug_is_listed_once_and_has_a_patch() {
+        let changed: BTreeSet<_> = changes::all().map(|patch| patch.bug).collect();
+        let listed: BTreeSet<_> = SEEDED_BUGS.iter().map(|bug| bug.name).collect();
         assert_eq!(listed, changed);
-        assert_eq!(listed.len(), CANARIES.len(), "a bug is listed twice");
-        assert!(CANARIES.len() >= 20 && CANARIES.iter().all(|canary| !canary.nets.is_empty()));
+        assert_eq!(listed.len(), SEEDED_BUGS.len(), "a bug is listed twice");
+        assert!(SEEDED_BUGS.len() >= 20 && SEEDED_BUGS.iter().all(|bug| !bug.detectors.is_empty()));
     }
 }

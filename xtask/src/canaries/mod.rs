@@ -13,51 +13,51 @@ mod tree;
 use std::process::{Command, Output};
 use std::time::Instant;
 
-use list::{CANARIES, Canary, Net};
-use tree::VARIABLE;
+use list::{Detector, SEEDED_BUGS, SeededBug};
+use tree::ENV_VAR;
 
-use crate::executables::{Build, Seeds, built, built_alone, replayed};
-use crate::setup::{self, Ready};
-use crate::step::{Failure, at, say};
+use crate::executables::{Build, SeedCount, build_replay, build_test, build_test_only};
+use crate::setup::{self, BuildEnv};
+use crate::step::{Failure, error_at, log};
 
 const SEEDS_MAX: u64 = 6_000;
 /// Simulation seeds per process. Small batches finish quickly if a bug is caught early.
-const SEEDS_AT_ONCE: u64 = 60;
+const SEEDS_PER_BATCH: u64 = 60;
 
 /// The suite that caught a bug, and its failure message.
 #[derive(Debug, PartialEq)]
-struct Caught {
-    net: String,
-    told: String,
+struct Detection {
+    suite: String,
+    message: String,
 }
 
-pub fn verb(arguments: &[String]) -> Result<(), Failure> {
-    let known = |name: &String| CANARIES.iter().any(|canary| canary.name == name);
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
+    let known = |name: &String| SEEDED_BUGS.iter().any(|bug| bug.name == name);
     if let Some(name) = arguments.iter().find(|name| !known(name)) {
         return Err(Failure(format!("unknown seeded bug {name:?}")));
     }
-    let ready = setup::ready()?;
-    let place = ready.target_directory().join("canaries");
-    let tree = tree::lay(ready.workspace(), &place)?;
-    let ready = ready.elsewhere(tree, place.join("target"));
+    let build_env = setup::build_env()?;
+    let directory = build_env.target_directory().join("canaries");
+    let tree = tree::create(build_env.workspace(), &directory)?;
+    let build_env = build_env.for_workspace(tree, directory.join("target"));
     let (mut table, mut missed) = (Vec::new(), Vec::new());
-    for canary in CANARIES {
-        if !arguments.is_empty() && !arguments.iter().any(|name| name == canary.name) {
+    for bug in SEEDED_BUGS {
+        if !arguments.is_empty() && !arguments.iter().any(|name| name == bug.name) {
             continue;
         }
-        say(format!("seeded bug: {}", canary.name));
+        log(format!("seeded bug: {}", bug.name));
         #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
         let started = Instant::now();
-        let caught = hunt(&ready, canary)?;
+        let caught = detect(&build_env, bug)?;
         let seconds = started.elapsed().as_secs();
-        let told = match &caught {
-            Some(caught) => format!("{:<14} {seconds:>4} s  {}", caught.net, caught.told),
+        let message = match &caught {
+            Some(caught) => format!("{:<14} {seconds:>4} s  {}", caught.suite, caught.message),
             None => format!("NOT CAUGHT     {seconds:>4} s"),
         };
-        let row = format!("{:<28} {told}", canary.name);
-        say(&row);
+        let row = format!("{:<28} {message}", bug.name);
+        log(&row);
         table.push(row);
-        missed.extend(caught.is_none().then_some(canary.name));
+        missed.extend(caught.is_none().then_some(bug.name));
     }
     println!("{}", table.join("\n"));
     let caught = table.len() - missed.len();
@@ -72,15 +72,15 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
 }
 
 /// Runs the bug's detectors in order until one catches it.
-fn hunt(ready: &Ready, canary: &Canary) -> Result<Option<Caught>, Failure> {
-    for net in canary.nets {
-        let caught = match net {
-            Net::Seeds => by_seeds(ready, canary)?,
-            Net::Test {
+fn detect(build_env: &BuildEnv, bug: &SeededBug) -> Result<Option<Detection>, Failure> {
+    for detector in bug.detectors {
+        let caught = match detector {
+            Detector::Simulation => detect_with_simulation(build_env, bug)?,
+            Detector::Test {
                 executable,
                 test,
                 variables,
-            } => by_test(ready, canary, executable, test, variables)?,
+            } => detect_with_test(build_env, bug, executable, test, variables)?,
         };
         if caught.is_some() {
             return Ok(caught);
@@ -90,73 +90,79 @@ fn hunt(ready: &Ready, canary: &Canary) -> Result<Option<Caught>, Failure> {
 }
 
 /// Runs simulation seeds in batches until one violates an invariant.
-fn by_seeds(ready: &Ready, canary: &Canary) -> Result<Option<Caught>, Failure> {
-    let simulation = built_alone(ready, "simulation")?;
-    for from in (1..=SEEDS_MAX).step_by(SEEDS_AT_ONCE as usize) {
+fn detect_with_simulation(
+    build_env: &BuildEnv,
+    bug: &SeededBug,
+) -> Result<Option<Detection>, Failure> {
+    let simulation = build_test_only(build_env, "simulation")?;
+    for from in (1..=SEEDS_MAX).step_by(SEEDS_PER_BATCH as usize) {
         let output = Command::new(&simulation)
             .args(["--exact", "seeds", "--nocapture"])
-            .current_dir(ready.workspace())
-            .env(VARIABLE, canary.name)
+            .current_dir(build_env.workspace())
+            .env(ENV_VAR, bug.name)
             .env("FROM", from.to_string())
-            .env("SEEDS", SEEDS_AT_ONCE.to_string())
+            .env("SEEDS", SEEDS_PER_BATCH.to_string())
             .env("FAILURES", "1")
             .env("TRACE", "0")
             .output()
-            .map_err(at(simulation.display()))?;
+            .map_err(error_at(simulation.display()))?;
         if output.status.success() {
             continue;
         }
-        let said = said(&output);
-        let broken = said.lines().rfind(|line| is_broken(line));
-        let told = broken
+        let output_text = output_text(&output);
+        let violation = output_text.lines().rfind(|line| is_violation(line));
+        let message = violation
             .unwrap_or("a seed failed without a message")
             .to_owned();
-        let net = "simulation".to_owned();
-        return Ok(Some(Caught { net, told }));
+        let detector = "simulation".to_owned();
+        return Ok(Some(Detection {
+            suite: detector,
+            message,
+        }));
     }
     Ok(None)
 }
 
 /// Returns true for a line such as `seed 7: I2: description`.
-fn is_broken(line: &str) -> bool {
+fn is_violation(line: &str) -> bool {
     let numbered = |rest: &str| rest.split_once(": ").map(|(seed, _)| seed.parse::<u64>());
     matches!(line.strip_prefix("seed ").and_then(numbered), Some(Ok(_)))
 }
 
 /// Runs one test with the bug enabled. The bug is caught if the test fails.
-fn by_test(
-    ready: &Ready,
-    canary: &Canary,
+fn detect_with_test(
+    build_env: &BuildEnv,
+    bug: &SeededBug,
     executable: &str,
     test: &str,
     variables: &[(&str, &str)],
-) -> Result<Option<Caught>, Failure> {
+) -> Result<Option<Detection>, Failure> {
     let path = match executable {
-        "replay" => replayed(ready, Seeds::Many)?,
-        _ => built(ready, executable, Build::Daily)?,
+        "replay" => build_replay(build_env, SeedCount::Many)?,
+        _ => build_test(build_env, executable, Build::Dev)?,
     };
     let output = Command::new(&path)
         .args(["--exact", test, "--include-ignored", "--nocapture"])
-        .current_dir(ready.workspace())
-        .env(VARIABLE, canary.name)
+        .current_dir(build_env.workspace())
+        .env(ENV_VAR, bug.name)
         .envs(variables.iter().copied())
         .output()
-        .map_err(at(path.display()))?;
-    let said = said(&output);
-    if !said.contains("running 1 test") {
+        .map_err(error_at(path.display()))?;
+    let output_text = output_text(&output);
+    if !output_text.contains("running 1 test") {
         return Err(Failure(format!("{executable} has no test {test}")));
     }
     let failed = !output.status.success();
-    Ok(failed.then(|| Caught {
-        net: executable.to_owned(),
-        told: format!("{test}: {}", last_words(&said)),
+    Ok(failed.then(|| Detection {
+        suite: executable.to_owned(),
+        message: format!("{test}: {}", last_panic_message(&output_text)),
     }))
 }
 
 /// Returns the start of the last panic message. Earlier panics may come from tasks that the test
 /// aborted.
-fn last_words(said: &str) -> String {
-    let Some((_, after)) = said.rsplit_once("panicked at") else {
+fn last_panic_message(output_text: &str) -> String {
+    let Some((_, after)) = output_text.rsplit_once("panicked at") else {
         return "failed".to_owned();
     };
     let mut lines = after.lines().skip(1).map(str::trim);
@@ -168,10 +174,10 @@ fn last_words(said: &str) -> String {
     }
 }
 
-fn said(output: &Output) -> String {
-    let mut said = String::from_utf8_lossy(&output.stdout).into_owned();
-    said += &String::from_utf8_lossy(&output.stderr);
-    said
+fn output_text(output: &Output) -> String {
+    let mut output_text = String::from_utf8_lossy(&output.stdout).into_owned();
+    output_text += &String::from_utf8_lossy(&output.stderr);
+    output_text
 }
 
 #[cfg(test)]
@@ -179,13 +185,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_failing_seed_says_is_recognised() {
-        assert!(is_broken("seed 7: I2: members 2, 3: down"));
-        assert!(!is_broken("seeds 50 entries 7") && !is_broken("seed x: y"));
-        let said = "thread 'x' panicked at tests/y.rs:1:2:\nI5: a foreign binary\nmore";
-        assert_eq!(last_words(said), "I5: a foreign binary");
-        let said = "x panicked at y\na task\n\nx panicked at y\nseed 7:\nI13: stale\nmore";
-        assert_eq!(last_words(said), "seed 7: I13: stale");
-        assert_eq!(last_words("it ended"), "failed");
+    fn parses_violations_and_panic_messages() {
+        assert!(is_violation("seed 7: I2: members 2, 3: down"));
+        assert!(!is_violation("seeds 50 entries 7") && !is_violation("seed x: y"));
+        let output_text = "thread 'x' panicked at tests/y.rs:1:2:\nI5: a foreign binary\nmore";
+        assert_eq!(last_panic_message(output_text), "I5: a foreign binary");
+        let output_text = "x panicked at y\na task\n\nx panicked at y\nseed 7:\nI13: stale\nmore";
+        assert_eq!(last_panic_message(output_text), "seed 7: I13: stale");
+        assert_eq!(last_panic_message("it ended"), "failed");
     }
 }

@@ -1,170 +1,180 @@
 //! The suites that `cargo xtask suites` can run. CI runs at most a short version of each.
 
 /// One long-running test in a test binary.
-pub struct Net {
+pub struct Suite {
     pub name: &'static str,
     pub executable: &'static str,
     pub test: &'static str,
     /// Environment variables for a full run, such as every fail point of a sweep. Command-line
     /// flags override them.
     pub variables: &'static [(&'static str, &'static str)],
-    pub built: Built,
+    pub build_kind: BuildKind,
 }
 
 /// How a suite's test binary is built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Built {
+pub enum BuildKind {
     /// With the rest of the workspace.
-    Together,
+    Workspace,
     /// Separately, with the flags for deterministic replay.
-    Replayed,
+    Replay,
 }
 
 const ALL_LABELS: &[(&str, &str)] = &[("LABELS", "all")];
 /// Random requests per API operation, in addition to those derived from the OpenAPI description.
-const MANY: &[(&str, &str)] = &[("EXAMPLES", "100")];
+const MANY_EXAMPLES: &[(&str, &str)] = &[("EXAMPLES", "100")];
 const ALL_CALLS: &[(&str, &str)] = &[("SYSCALLS", "all")];
 
-pub const NETS: &[Net] = &[
-    net("simulation", "simulation", "seeds", &[]),
-    Net {
-        built: Built::Replayed,
-        ..net("replay", "replay", "seeds", &[("SEEDS", "500")])
+pub const SUITES: &[Suite] = &[
+    suite("simulation", "simulation", "seeds", &[]),
+    Suite {
+        build_kind: BuildKind::Replay,
+        ..suite("replay", "replay", "seeds", &[("SEEDS", "500")])
     },
-    net("cluster-chaos", "cluster", "chaos::rounds", &[]),
-    net("daemons", "daemons", "rounds::rounds", &[]),
-    net("namespaces", "daemons", "namespaces::cuts", &[]),
-    net("week", "daemons", "week::a_week_costs_no_request", &[]),
-    net(
+    suite("cluster-chaos", "cluster", "chaos::rounds", &[]),
+    suite("daemons", "daemons", "rounds::rounds", &[]),
+    suite("namespaces", "daemons", "namespaces::cuts", &[]),
+    suite(
+        "week",
+        "daemons",
+        "week::week_of_operations_fails_no_request",
+        &[],
+    ),
+    suite(
         "power-cuts",
         "sweeps",
-        "power::what_was_acknowledged_survives_power_cuts",
+        "power::acknowledged_writes_survive_power_cuts",
         &[("CUTS", "100")],
     ),
-    net(
+    suite(
         "member-disk",
         "sweeps",
-        "member_disk::a_member_without_room_ends_and_nothing_acknowledged_is_lost",
+        "member_disk::full_disk_stops_member_without_losing_writes",
         &[],
     ),
-    net(
+    suite(
         "points-rolls",
         "sweeps",
-        "fail_points::rolls::a_daemon_dies_at_each_label_of_a_roll",
+        "fail_points::rolls::roll_recovers_from_each_fail_point",
         ALL_LABELS,
     ),
-    net(
+    suite(
         "points-forming",
         "sweeps",
-        "fail_points::forming::a_host_dies_at_each_label_of_forming_and_joining",
+        "fail_points::forming::init_and_join_recover_from_each_fail_point",
         ALL_LABELS,
     ),
-    net(
+    suite(
         "points-behind",
         "sweeps",
-        "fail_points::behind::a_member_dies_at_each_label_of_an_image_that_it_gets",
+        "fail_points::behind::snapshot_install_recovers_from_each_fail_point",
         ALL_LABELS,
     ),
-    net(
+    suite(
         "points-deposed",
         "sweeps",
-        "fail_points::truncated::a_deposed_leader_dies_at_each_label_of_forgetting",
+        "fail_points::truncated::log_truncation_recovers_from_each_fail_point",
         ALL_LABELS,
     ),
-    net(
+    suite(
         "calls-update",
         "sweeps",
-        "syscalls::an_update_cut_at_any_system_call_leaves_old_or_new",
+        "syscalls::update_is_atomic_at_every_system_call",
         ALL_CALLS,
     ),
-    net(
+    suite(
         "calls-rollback",
         "sweeps",
-        "syscalls::a_rollback_cut_at_any_system_call_leaves_old_or_new",
+        "syscalls::rollback_is_atomic_at_every_system_call",
         ALL_CALLS,
     ),
-    net(
+    suite(
         "awaits-update",
         "sweeps",
-        "awaits::an_update_dropped_at_any_await_leaves_old_or_new",
+        "awaits::update_is_atomic_when_dropped_at_any_await",
         &[],
     ),
-    net(
+    suite(
         "awaits-rollback",
         "sweeps",
-        "awaits::a_rollback_dropped_at_any_await_leaves_old_or_new",
+        "awaits::rollback_is_atomic_when_dropped_at_any_await",
         &[],
     ),
-    net(
+    suite(
         "swap-order",
         "sweeps",
-        "order::a_swap_is_durable_before_the_database_is_stopped",
+        "order::swap_is_durable_before_database_stops",
         &[],
     ),
-    net("fuzz-entries", "fuzz", "targets::entries::entries", &[]),
-    net("fuzz-rows", "fuzz", "targets::rows::rows", &[]),
-    net("fuzz-images", "fuzz", "targets::images::images", &[]),
-    net(
+    suite("fuzz-entries", "fuzz", "targets::entries::entries", &[]),
+    suite("fuzz-rows", "fuzz", "targets::rows::rows", &[]),
+    suite("fuzz-images", "fuzz", "targets::images::images", &[]),
+    suite(
         "fuzz-ledgers",
         "fuzz",
         "targets::ledgers::ledgers_of_hosts",
         &[],
     ),
-    net("fuzz-raft", "fuzz", "targets::messages::raft_bodies", &[]),
-    net("fuzz-peers", "fuzz", "targets::messages::peer_bodies", &[]),
-    net(
+    suite("fuzz-raft", "fuzz", "targets::messages::raft_bodies", &[]),
+    suite("fuzz-peers", "fuzz", "targets::messages::peer_bodies", &[]),
+    suite(
         "fuzz-settings",
         "fuzz",
         "targets::configuration::configuration",
         &[],
     ),
-    net("fuzz-texts", "fuzz", "targets::texts::texts", &[]),
-    net(
+    suite("fuzz-texts", "fuzz", "targets::texts::texts", &[]),
+    suite(
         "fuzz-manifests",
         "fuzz",
         "targets::manifests::manifests",
         &[],
     ),
-    net("fuzz-archives", "fuzz", "targets::archives::archives", &[]),
-    net("fuzz-requests", "fuzz", "targets::requests::requests", &[]),
-    net(
+    suite("fuzz-archives", "fuzz", "targets::archives::archives", &[]),
+    suite("fuzz-requests", "fuzz", "targets::requests::requests", &[]),
+    suite(
         "schema-admin",
         "fuzz",
         "schema::schema_as_an_administrator",
-        MANY,
+        MANY_EXAMPLES,
     ),
-    net("schema-viewer", "fuzz", "schema::schema_as_a_viewer", MANY),
-    net(
+    suite(
+        "schema-viewer",
+        "fuzz",
+        "schema::schema_as_a_viewer",
+        MANY_EXAMPLES,
+    ),
+    suite(
         "full-disk",
         "sweeps",
-        "full_disk::an_update_on_a_full_disk_leaves_old_or_new_and_goes_on_with_room",
+        "full_disk::update_on_full_disk_is_atomic_and_resumes",
         &[],
     ),
-    net(
+    suite(
         "bit-flips",
         "sweeps",
-        "damage::a_flipped_bit_is_found_before_anything_rests_on_it",
+        "damage::flipped_bit_is_detected_before_use",
         &[],
     ),
-    net(
+    suite(
         "damaged-host",
         "sweeps",
-        "damaged_host::a_daemon_on_damaged_files_refuses_by_name_or_heals",
+        "damaged_host::daemon_reports_or_repairs_corrupt_files",
         &[("FLIPS", "20")],
     ),
 ];
 
-const fn net(
+const fn suite(
     name: &'static str,
     executable: &'static str,
     test: &'static str,
     variables: &'static [(&'static str, &'static str)],
-) -> Net {
-    Net {
+) -> Suite {
+    Suite {
         name,
         executable,
         test,
         variables,
-        built: Built::Together,
+        build_kind: BuildKind::Workspace,
     }
 }

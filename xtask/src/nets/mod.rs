@@ -12,12 +12,12 @@ use std::io::{BufRead, BufReader};
 use std::process::Command;
 use std::time::Instant;
 
-use list::{Built, NETS, Net};
-use table::Line;
+use list::{BuildKind, SUITES, Suite};
+use table::Row;
 
-use crate::executables::{Build, Seeds, built, replayed};
-use crate::setup::{self, Ready};
-use crate::step::{Failure, at, say};
+use crate::executables::{Build, SeedCount, build_replay, build_test};
+use crate::setup::{self, BuildEnv};
+use crate::step::{Failure, error_at, log};
 
 /// Each flag, with the environment variable that passes it to the tests.
 const FLAGS: [(&str, &str); 5] = [
@@ -28,25 +28,25 @@ const FLAGS: [(&str, &str); 5] = [
     ("--from", "FROM"),
 ];
 
-pub fn verb(arguments: &[String]) -> Result<(), Failure> {
-    let Asked {
-        told,
-        wanted,
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
+    let Options {
+        variables,
+        selected,
         build,
-    } = parsed(arguments)?;
-    let ready = setup::ready()?;
+    } = parse_options(arguments)?;
+    let build_env = setup::build_env()?;
     let (mut lines, mut failed) = (Vec::new(), Vec::new());
-    for net in NETS {
-        if !wanted.is_empty() && !wanted.contains(&net.name) {
+    for suite in SUITES {
+        if !selected.is_empty() && !selected.contains(&suite.name) {
             continue;
         }
-        say(format!("running suite {}", net.name));
-        let line = run(&ready, net, &told, build)?;
-        if line.failed {
-            failed.push(net.name);
+        log(format!("running suite {}", suite.name));
+        let row = run_suite(&build_env, suite, &variables, build)?;
+        if row.failed {
+            failed.push(suite.name);
         }
-        lines.push(line);
-        print!("{}", table::of(&lines));
+        lines.push(row);
+        print!("{}", table::render(&lines));
     }
     if failed.is_empty() {
         return Ok(());
@@ -54,101 +54,111 @@ pub fn verb(arguments: &[String]) -> Result<(), Failure> {
     Err(Failure(format!("failed suites: {}", failed.join(", "))))
 }
 
-type Told = BTreeMap<&'static str, String>;
+type Variables = BTreeMap<&'static str, String>;
 
-struct Asked {
-    told: Told,
-    wanted: Vec<&'static str>,
+struct Options {
+    variables: Variables,
+    selected: Vec<&'static str>,
     build: Build,
 }
 
-fn parsed(arguments: &[String]) -> Result<Asked, Failure> {
-    let (mut told, mut wanted) = (Told::new(), Vec::new());
-    let mut build = Build::Daily;
+fn parse_options(arguments: &[String]) -> Result<Options, Failure> {
+    let (mut variables, mut selected) = (Variables::new(), Vec::new());
+    let mut build = Build::Dev;
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         if let Some((_, variable)) = FLAGS.iter().find(|(flag, _)| flag == argument) {
             let number = rest.next().filter(|value| value.parse::<u64>().is_ok());
             let number = number.ok_or_else(|| Failure(format!("{argument} requires a number")))?;
-            told.insert(variable, number.clone());
+            variables.insert(variable, number.clone());
         } else if argument == "--release" {
-            build = Build::Optimised;
-        } else if let Some(net) = NETS.iter().find(|net| net.name == argument) {
-            wanted.push(net.name);
+            build = Build::Optimized;
+        } else if let Some(suite) = SUITES.iter().find(|suite| suite.name == argument) {
+            selected.push(suite.name);
         } else {
-            let names: Vec<_> = NETS.iter().map(|net| net.name).collect();
+            let names: Vec<_> = SUITES.iter().map(|suite| suite.name).collect();
             let names = names.join(", ");
             return Err(Failure(format!(
                 "unknown suite or flag {argument:?}; available suites: {names}"
             )));
         }
     }
-    Ok(Asked {
-        told,
-        wanted,
+    Ok(Options {
+        variables,
+        selected,
         build,
     })
 }
 
 /// Builds and runs one suite, echoing its output, and returns its table row.
-fn run(ready: &Ready, net: &Net, told: &Told, build: Build) -> Result<Line, Failure> {
-    let path = match net.built {
-        Built::Together => built(ready, net.executable, build)?,
-        Built::Replayed => replayed(ready, Seeds::Many)?,
+fn run_suite(
+    build_env: &BuildEnv,
+    suite: &Suite,
+    variables: &Variables,
+    build: Build,
+) -> Result<Row, Failure> {
+    let path = match suite.build_kind {
+        BuildKind::Workspace => build_test(build_env, suite.executable, build)?,
+        BuildKind::Replay => build_replay(build_env, SeedCount::Many)?,
     };
     // Merge stdout and stderr, because a suite may print its summary to either.
-    let (heard, said) = std::io::pipe().map_err(at("a pipe"))?;
+    let (reader, writer) = std::io::pipe().map_err(error_at("a pipe"))?;
     let mut command = Command::new(&path);
-    ready.tell(&mut command);
+    build_env.set_env(&mut command);
     command
-        .args(["--exact", net.test, "--include-ignored", "--nocapture"])
-        .current_dir(ready.workspace())
-        .envs(net.variables.iter().copied())
-        .envs(told)
-        .stdout(said.try_clone().map_err(at("a pipe"))?)
-        .stderr(said);
+        .args(["--exact", suite.test, "--include-ignored", "--nocapture"])
+        .current_dir(build_env.workspace())
+        .envs(suite.variables.iter().copied())
+        .envs(variables)
+        .stdout(writer.try_clone().map_err(error_at("a pipe"))?)
+        .stderr(writer);
     #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
     let started = Instant::now();
-    let mut child = command.spawn().map_err(at(path.display()))?;
-    let mut line = Line::new(net.name);
+    let mut child = command.spawn().map_err(error_at(path.display()))?;
+    let mut row = Row::new(suite.name);
     let mut ran = false;
     // `command` holds the write ends of the pipe. Drop it, so that reading ends when the child
     // exits.
     drop(command);
-    for text in BufReader::new(heard).lines().map_while(Result::ok) {
+    for text in BufReader::new(reader).lines().map_while(Result::ok) {
         println!("{text}");
         ran |= text == "running 1 test";
-        line.take(&text);
+        row.parse_line(&text);
     }
-    let status = child.wait().map_err(at(path.display()))?;
+    let status = child.wait().map_err(error_at(path.display()))?;
     if !ran {
         return Err(Failure(format!(
             "{} has no test {}",
-            net.executable, net.test
+            suite.executable, suite.test
         )));
     }
-    line.seconds = started.elapsed().as_secs();
-    line.failed = !status.success();
-    Ok(line)
+    row.seconds = started.elapsed().as_secs();
+    row.failed = !status.success();
+    Ok(row)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn of(text: &str) -> Result<Asked, Failure> {
+    fn parse(text: &str) -> Result<Options, Failure> {
         let words: Vec<_> = text.split_whitespace().map(str::to_owned).collect();
-        parsed(&words)
+        parse_options(&words)
     }
 
     #[test]
-    fn flags_and_names_are_told_apart_and_rubbish_is_refused() {
-        let Ok(asked) = of("--seeds 5 --release simulation") else {
+    fn parses_flags_and_suites_and_rejects_invalid_arguments() {
+        let Ok(options) = parse("--seeds 5 --release simulation") else {
             panic!("valid arguments were rejected");
         };
-        assert_eq!(asked.told.get("SEEDS").map(String::as_str), Some("5"));
-        assert_eq!(asked.wanted, ["simulation"]);
-        assert_eq!(asked.build, Build::Optimised);
-        assert!(of("--seeds x").is_err() && of("--seeds").is_err() && of("paper").is_err());
+        assert_eq!(
+            options.variables.get("SEEDS").map(String::as_str),
+            Some("5")
+        );
+        assert_eq!(options.selected, ["simulation"]);
+        assert_eq!(options.build, Build::Optimized);
+        assert!(
+            parse("--seeds x").is_err() && parse("--seeds").is_err() && parse("paper").is_err()
+        );
     }
 }

@@ -4,7 +4,7 @@
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
-use crate::step::{Failure, at, say};
+use crate::step::{Failure, error_at, log};
 
 /// Returns the user's cache directory: `$XDG_CACHE_HOME`, or `$HOME/.cache`.
 pub fn cache_home() -> Result<PathBuf, Failure> {
@@ -22,18 +22,18 @@ pub fn cache_home() -> Result<PathBuf, Failure> {
 
 /// Takes an exclusive file lock, so that two runs do not build the same library concurrently. The
 /// kernel releases the lock when its holder exits, even after a crash.
-pub fn locked(path: &Path) -> Result<File, Failure> {
-    let file = File::create(path).map_err(at(path.display()))?;
+pub fn lock(path: &Path) -> Result<File, Failure> {
+    let file = File::create(path).map_err(error_at(path.display()))?;
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            say(format!(
+            log(format!(
                 "rocksdb: another run is building it; waiting for {}",
                 path.display()
             ));
-            file.lock().map_err(at(path.display()))?;
+            file.lock().map_err(error_at(path.display()))?;
         }
-        Err(TryLockError::Error(error)) => return Err(at(path.display())(error)),
+        Err(TryLockError::Error(error)) => return Err(error_at(path.display())(error)),
     }
     Ok(file)
 }
@@ -41,10 +41,10 @@ pub fn locked(path: &Path) -> Result<File, Failure> {
 /// Writes a manifest beside the library, with `description` and the library's size and checksum.
 pub fn write_manifest(directory: &Path, description: &str) -> Result<(), Failure> {
     let archive = directory.join("librocksdb.a");
-    let bytes = fs::read(&archive).map_err(at(archive.display()))?;
+    let bytes = fs::read(&archive).map_err(error_at(archive.display()))?;
     let manifest = directory.join("manifest");
     let text = format!("{description}\n{}\n", manifest_line(&bytes));
-    fs::write(&manifest, text).map_err(at(manifest.display()))
+    fs::write(&manifest, text).map_err(error_at(manifest.display()))
 }
 
 fn manifest_line(archive: &[u8]) -> String {
@@ -56,7 +56,7 @@ fn manifest_line(archive: &[u8]) -> String {
 }
 
 /// Returns true if the library in `directory` matches its manifest.
-pub fn is_whole(directory: &Path) -> bool {
+pub fn is_intact(directory: &Path) -> bool {
     let manifest = fs::read_to_string(directory.join("manifest"));
     let archive = fs::read(directory.join("librocksdb.a"));
     match (manifest, archive) {
@@ -86,19 +86,19 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_library_is_not_whole() {
+    fn detects_damaged_library() {
         let directory = std::env::temp_dir().join(format!("xtask-rocksdb-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join("librocksdb.a"), b"archive").unwrap();
-        assert!(!is_whole(&directory), "no manifest");
+        assert!(!is_intact(&directory), "no manifest");
         fs::write(
             directory.join("manifest"),
             format!("x\n{}\n", manifest_line(b"archive")),
         )
         .unwrap();
-        assert!(is_whole(&directory));
+        assert!(is_intact(&directory));
         fs::write(directory.join("librocksdb.a"), b"archivE").unwrap();
-        assert!(!is_whole(&directory), "one byte differs");
+        assert!(!is_intact(&directory), "one byte differs");
         fs::remove_dir_all(&directory).unwrap();
     }
 }

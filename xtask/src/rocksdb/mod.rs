@@ -20,7 +20,7 @@ pub use kept::cache_home;
 use units::Compiler;
 
 use crate::source::Crate;
-use crate::step::{Failure, answer, at, say};
+use crate::step::{Failure, capture_stdout, error_at, log};
 
 /// The cached RocksDB library for one crate version and compiler. It may not be built yet.
 pub struct Library {
@@ -30,9 +30,9 @@ pub struct Library {
 }
 
 impl Library {
-    pub fn of(source: Crate) -> Result<Self, Failure> {
+    pub fn new(source: Crate) -> Result<Self, Failure> {
         let home = kept::cache_home()?.join("aegis-updates").join("rocksdb");
-        let compiler = Compiler::found()?;
+        let compiler = Compiler::detect()?;
         Ok(Self {
             source,
             compiler,
@@ -41,27 +41,28 @@ impl Library {
     }
 
     /// Returns the cache directory that holds `librocksdb.a` after the build.
-    pub fn place(&self) -> PathBuf {
-        self.home.join(key(&self.source.version, &self.compiler))
+    pub fn directory(&self) -> PathBuf {
+        self.home
+            .join(cache_key(&self.source.version, &self.compiler))
     }
 
     /// Builds the library unless an intact copy is cached.
-    pub fn make(&self) -> Result<(), Failure> {
-        let place = self.place();
-        if kept::is_whole(&place) {
+    pub fn ensure_built(&self) -> Result<(), Failure> {
+        let directory = self.directory();
+        if kept::is_intact(&directory) {
             return Ok(());
         }
-        fs::create_dir_all(&self.home).map_err(at(self.home.display()))?;
-        let _lock = kept::locked(&self.home.join("lock"))?;
-        if kept::is_whole(&place) {
+        fs::create_dir_all(&self.home).map_err(error_at(self.home.display()))?;
+        let _lock = kept::lock(&self.home.join("lock"))?;
+        if kept::is_intact(&directory) {
             Ok(())
         } else {
-            build(&self.source, &self.compiler, &place)
+            build(&self.source, &self.compiler, &directory)
         }
     }
 }
 
-fn key(crate_version: &str, compiler: &Compiler) -> String {
+fn cache_key(crate_version: &str, compiler: &Compiler) -> String {
     let recipe = kept::checksum(units::recipe(compiler).as_bytes());
     format!("{crate_version}-c++{}-{recipe:016x}", compiler.version)
 }
@@ -70,48 +71,48 @@ fn key(crate_version: &str, compiler: &Compiler) -> String {
 /// complete.
 ///
 /// An interrupted build resumes: an object file gets its final name only when it is complete.
-fn build(source: &Crate, compiler: &Compiler, place: &Path) -> Result<(), Failure> {
-    let aside = place.with_file_name(format!(
+fn build(source: &Crate, compiler: &Compiler, directory: &Path) -> Result<(), Failure> {
+    let staging_dir = directory.with_file_name(format!(
         "{}.building",
-        place.file_name().unwrap_or_default().to_string_lossy()
+        directory.file_name().unwrap_or_default().to_string_lossy()
     ));
-    fs::create_dir_all(&aside).map_err(at(aside.display()))?;
-    let units = units::write(source, &aside)?;
+    fs::create_dir_all(&staging_dir).map_err(error_at(staging_dir.display()))?;
+    let units = units::write(source, &staging_dir)?;
     let jobs = units::jobs(units.len());
-    say(format!(
+    log(format!(
         "rocksdb: compiling {} in {} units, {jobs} at a time, about 11 CPU minutes",
         source.version,
         units.len()
     ));
     units::compile(source, compiler, &units, jobs)?;
 
-    let archive = aside.join("librocksdb.a");
+    let archive = staging_dir.join("librocksdb.a");
     let objects = units.iter().map(|unit| unit.with_extension("o"));
     // `ar` would append to an archive left by an interrupted run. Usually there is none.
     let _ = fs::remove_file(&archive);
-    answer(Command::new("ar").arg("crs").arg(&archive).args(objects))?;
+    capture_stdout(Command::new("ar").arg("crs").arg(&archive).args(objects))?;
     let description = format!(
         "librocksdb-sys {}\n{}",
         source.version,
         units::recipe(compiler)
     );
-    kept::write_manifest(&aside, &description)?;
+    kept::write_manifest(&staging_dir, &description)?;
     for unit in &units {
-        fs::remove_file(unit).map_err(at(unit.display()))?;
-        fs::remove_file(unit.with_extension("o")).map_err(at(unit.display()))?;
+        fs::remove_file(unit).map_err(error_at(unit.display()))?;
+        fs::remove_file(unit.with_extension("o")).map_err(error_at(unit.display()))?;
     }
     File::open(&archive)
         .and_then(|file| file.sync_all())
-        .map_err(at(archive.display()))?;
-    if place.exists() {
-        say(format!(
+        .map_err(error_at(archive.display()))?;
+    if directory.exists() {
+        log(format!(
             "rocksdb: replacing {}, which does not match its manifest",
-            place.display()
+            directory.display()
         ));
-        fs::remove_dir_all(place).map_err(at(place.display()))?;
+        fs::remove_dir_all(directory).map_err(error_at(directory.display()))?;
     }
-    fs::rename(&aside, place).map_err(at(place.display()))?;
-    say(format!("rocksdb: cached in {}", place.display()));
+    fs::rename(&staging_dir, directory).map_err(error_at(directory.display()))?;
+    log(format!("rocksdb: cached in {}", directory.display()));
     Ok(())
 }
 
@@ -120,17 +121,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_compiler_or_crate_has_another_key() {
+    fn cache_key_depends_on_compiler_and_crate_version() {
         let compiler = |identity: &str| Compiler {
             program: "c++".into(),
             identity: identity.into(),
             version: "12.2.0".into(),
         };
         let debian = compiler("c++ (Debian 12.2.0-14) x86_64-linux-gnu");
-        let kept = key("0.19.0+11.8.1", &debian);
-        assert!(kept.starts_with("0.19.0+11.8.1-c++12.2.0-"), "{kept}");
-        assert_ne!(kept, key("0.20.0", &debian));
+        let debian_key = cache_key("0.19.0+11.8.1", &debian);
+        assert!(
+            debian_key.starts_with("0.19.0+11.8.1-c++12.2.0-"),
+            "{debian_key}"
+        );
+        assert_ne!(debian_key, cache_key("0.20.0", &debian));
         let arm = compiler("c++ (Debian 12.2.0-14) aarch64-linux-gnu");
-        assert_ne!(kept, key("0.19.0+11.8.1", &arm));
+        assert_ne!(debian_key, cache_key("0.19.0+11.8.1", &arm));
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use crate::source::Crate;
-use crate::step::{Failure, answer, at, say, shown};
+use crate::step::{Failure, capture_stdout, error_at, format_command, log};
 
 /// With six units, each compiler process needs about 2.1 GB. Fewer, larger units would need more.
 const UNITS: usize = 6;
@@ -56,16 +56,16 @@ pub struct Compiler {
 }
 
 impl Compiler {
-    pub fn found() -> Result<Self, Failure> {
+    pub fn detect() -> Result<Self, Failure> {
         let program = std::env::var("CXX").unwrap_or_else(|_| "c++".to_owned());
-        let ask = |flags: &[&str]| answer(Command::new(&program).args(flags));
-        let line = ask(&["--version"])?
+        let query = |flags: &[&str]| capture_stdout(Command::new(&program).args(flags));
+        let line = query(&["--version"])?
             .lines()
             .next()
             .unwrap_or_default()
             .to_owned();
-        let machine = ask(&["-dumpmachine"])?;
-        let version = ask(&["-dumpfullversion", "-dumpversion"])?
+        let machine = query(&["-dumpmachine"])?;
+        let version = query(&["-dumpfullversion", "-dumpversion"])?
             .trim()
             .to_owned();
         Ok(Self {
@@ -87,19 +87,19 @@ pub fn recipe(compiler: &Compiler) -> String {
 /// Each unit includes consecutive files from the crate's list, because they share most headers. In
 /// the current version, names in anonymous namespaces do not clash within a unit. If they do in a
 /// later version, the compiler reports it.
-pub fn write(source: &Crate, aside: &Path) -> Result<Vec<PathBuf>, Failure> {
+pub fn write(source: &Crate, staging_dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let list = source.directory.join("rocksdb_lib_sources.txt");
-    let text = fs::read_to_string(&list).map_err(at(list.display()))?;
+    let text = fs::read_to_string(&list).map_err(error_at(list.display()))?;
     let files = sources(&text);
     let length = files.len().div_ceil(UNITS).max(1);
     let mut units = Vec::new();
     for (number, chunk) in files.chunks(length).enumerate() {
-        let unit = aside.join(format!("unit{number}.cc"));
+        let unit = staging_dir.join(format!("unit{number}.cc"));
         let includes: String = chunk
             .iter()
             .map(|file| format!("#include \"{file}\"\n"))
             .collect();
-        fs::write(&unit, includes).map_err(at(unit.display()))?;
+        fs::write(&unit, includes).map_err(error_at(unit.display()))?;
         units.push(unit);
     }
     Ok(units)
@@ -137,7 +137,7 @@ fn available_kb(meminfo: &str) -> Option<u64> {
 
 struct Job {
     child: Child,
-    shown: String,
+    command_line: String,
     part: PathBuf,
     object: PathBuf,
 }
@@ -156,9 +156,9 @@ pub fn compile(
     let result = loop {
         while running.len() < jobs {
             let Some(unit) = waiting.next() else { break };
-            match started(source, compiler, unit) {
+            match start_job(source, compiler, unit) {
                 Ok(job) => running.push(job),
-                Err(failure) => return Err(stopped(running, failure)),
+                Err(failure) => return Err(kill_jobs(running, failure)),
             }
         }
         if running.is_empty() {
@@ -166,15 +166,15 @@ pub fn compile(
         }
         // Waiting for the oldest job needs only `std`, and wastes little because the units are
         // similar in size.
-        if let Err(failure) = finished(running.remove(0)) {
+        if let Err(failure) = finish_job(running.remove(0)) {
             break Err(failure);
         }
     };
-    result.map_err(|failure| stopped(running, failure))
+    result.map_err(|failure| kill_jobs(running, failure))
 }
 
-fn started(source: &Crate, compiler: &Compiler, unit: &Path) -> Result<Job, Failure> {
-    say(format!("rocksdb: {} {}", compiler.program, unit.display()));
+fn start_job(source: &Crate, compiler: &Compiler, unit: &Path) -> Result<Job, Failure> {
+    log(format!("rocksdb: {} {}", compiler.program, unit.display()));
     let part = unit.with_extension("part");
     let includes = INCLUDES.iter().map(|path| source.directory.join(path));
     let mut command = Command::new(&compiler.program);
@@ -183,27 +183,30 @@ fn started(source: &Crate, compiler: &Compiler, unit: &Path) -> Result<Job, Fail
         command.arg("-I").arg(path);
     });
     command.arg("-c").arg(unit).arg("-o").arg(&part);
-    let shown = shown(&command);
-    let child = command.spawn().map_err(at(&shown))?;
+    let command_line = format_command(&command);
+    let child = command.spawn().map_err(error_at(&command_line))?;
     Ok(Job {
         child,
-        shown,
+        command_line,
         part,
         object: unit.with_extension("o"),
     })
 }
 
-fn finished(mut job: Job) -> Result<(), Failure> {
-    let status = job.child.wait().map_err(at(&job.shown))?;
+fn finish_job(mut job: Job) -> Result<(), Failure> {
+    let status = job.child.wait().map_err(error_at(&job.command_line))?;
     if !status.success() {
-        return Err(Failure(format!("failed with {status}: {}", job.shown)));
+        return Err(Failure(format!(
+            "failed with {status}: {}",
+            job.command_line
+        )));
     }
-    fs::rename(&job.part, &job.object).map_err(at(job.object.display()))
+    fs::rename(&job.part, &job.object).map_err(error_at(job.object.display()))
 }
 
 /// Kills the running compilers and returns `failure`. Otherwise they could write into the next
 /// run's directory.
-fn stopped(running: Vec<Job>, failure: Failure) -> Failure {
+fn kill_jobs(running: Vec<Job>, failure: Failure) -> Failure {
     for mut job in running {
         let _ = job.child.kill();
         let _ = job.child.wait();
@@ -216,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_crates_own_version_file_replaces_the_listed_one() {
+    fn sources_use_the_crates_version_file() {
         let files = sources("cache/cache.cc\nutil/build_version.cc util/coding.cc\n");
         assert_eq!(
             files,
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn available_memory_is_read_from_its_line() {
+    fn parses_available_memory() {
         assert_eq!(
             available_kb("MemTotal: 9 kB\nMemAvailable:   5120000 kB\n"),
             Some(5_120_000)

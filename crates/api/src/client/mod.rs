@@ -13,7 +13,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_http_client as outgoing;
-use aegis_updates_http_client::{Named, Trust};
+use aegis_updates_http_client::{TlsTrust, TrustedCertificates};
 use clap::ValueEnum as _;
 use reqwest::{Method, Response};
 use serde::Serialize;
@@ -21,26 +21,26 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 use tokio_util::io::ReaderStream;
 
-pub use self::refused::Refused;
-use self::refused::refused;
+pub use self::refused::ErrorResponse;
+use self::refused::read_error_response;
 use self::request::Request;
-use crate::journal::Place;
+use crate::journal::JournalCursor;
 use crate::member::Consistency;
 use crate::{PREFIX, random};
 
 /// A member that does not accept a connection within this time is treated as unreachable.
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The client gives up if no member has accepted a connection after this long. The cluster is down
 /// or the addresses are wrong, and since nothing was sent, failing early is safe.
-const UNREACHED_MAX: Duration = Duration::from_secs(3);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the client remembers that there was no leader. After this, an election may have
 /// finished.
-const LEADERLESS_FOR: Duration = Duration::from_secs(5);
+const LEADERLESS_TTL: Duration = Duration::from_secs(5);
 /// The read buffer size for file uploads.
-const CHUNK: usize = 256 << 10;
+const UPLOAD_CHUNK_SIZE: usize = 256 << 10;
 /// The delay between attempts, unless the response has a `Retry-After` header.
-const PAUSE: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The address of one member's API.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,10 +73,10 @@ pub struct Client {
     settings: Settings,
     members: Vec<Member>,
     /// The index of the current member, modulo the number of members. The next call starts there.
-    at: AtomicUsize,
+    current: AtomicUsize,
     /// When a read last found no leader on any member. Reads shortly afterwards do not wait for one
     /// again.
-    leaderless: Mutex<Option<Instant>>,
+    leaderless_at: Mutex<Option<Instant>>,
 }
 
 struct Member {
@@ -95,7 +95,7 @@ pub enum Error {
     OutcomeUnknown { why: String },
     /// The API returned an error response.
     #[error("{}", .0.body)]
-    Refused(Refused),
+    Refused(ErrorResponse),
     /// An endpoint, certificate or local file is unusable.
     #[error("{what}")]
     Setting { what: String },
@@ -114,13 +114,13 @@ impl Client {
         Ok(Self {
             members: members?,
             settings,
-            at: AtomicUsize::new(0),
-            leaderless: Mutex::new(None),
+            current: AtomicUsize::new(0),
+            leaderless_at: Mutex::new(None),
         })
     }
 
     /// Sets the reason that is sent with subsequent writes.
-    pub fn because(mut self, reason: String) -> Self {
+    pub fn with_reason(mut self, reason: String) -> Self {
         self.settings.reason = Some(reason);
         self
     }
@@ -129,25 +129,25 @@ impl Client {
     /// and falls back to the member's local state, with its age in `stale_ms`, if there is no
     /// leader.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        let joint = if path.contains('?') { '&' } else { '?' };
+        let separator = if path.contains('?') { '&' } else { '?' };
         let with = |consistency: Consistency| {
-            let word = consistency.to_possible_value();
-            let word = word.as_ref().map_or("", |word| word.get_name());
-            format!("{path}{joint}consistency={word}")
+            let value = consistency.to_possible_value();
+            let value = value.as_ref().map_or("", |value| value.get_name());
+            format!("{path}{separator}consistency={value}")
         };
         if let Some(consistency) = self.settings.consistency {
-            return self.ask(&with(consistency)).await;
+            return self.get_plain(&with(consistency)).await;
         }
         let local = with(Consistency::Local);
         // Without a leader, a linearizable read waits out each member's read timeout. Pay that cost
         // only once.
         if self.was_leaderless() {
-            return self.ask(&local).await;
+            return self.get_plain(&local).await;
         }
-        match self.get_confirmed(path).await {
+        match self.get_linearizable(path).await {
             Err(Error::Refused(refused)) if refused.is_leaderless() => {
                 self.note_leaderless();
-                self.ask(&local).await
+                self.get_plain(&local).await
             }
             outcome => outcome,
         }
@@ -155,7 +155,7 @@ impl Client {
 
     fn note_leaderless(&self) {
         let mut leaderless = self
-            .leaderless
+            .leaderless_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         *leaderless = Some(Instant::now());
@@ -163,31 +163,36 @@ impl Client {
 
     fn was_leaderless(&self) -> bool {
         let leaderless = self
-            .leaderless
+            .leaderless_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        leaderless.is_some_and(|at| at.elapsed() < LEADERLESS_FOR)
+        leaderless.is_some_and(|at| at.elapsed() < LEADERLESS_TTL)
     }
 
     /// Sends a linearizable read, with no local fallback. Tries every member before reporting that
     /// there is no leader, because one member may just be partitioned from the rest.
-    pub async fn get_confirmed<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+    pub async fn get_linearizable<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         // Do not retry on "no leader": the loop below asks each member once.
-        let again = |refused: &Refused| refused.is_worth_retrying() && !refused.is_leaderless();
-        let mut outcome = self.call_while(Request::get(path), again).await;
+        let should_retry =
+            |refused: &ErrorResponse| refused.is_retryable() && !refused.is_leaderless();
+        let mut outcome = self
+            .call_with_retries(Request::get(path), should_retry)
+            .await;
         for _ in 1..self.members.len() {
             match &outcome {
-                Err(Error::Refused(refused)) if refused.is_leaderless() => self.turn(),
+                Err(Error::Refused(refused)) if refused.is_leaderless() => self.next_member(),
                 _ => break,
             }
-            outcome = self.call_while(Request::get(path), again).await;
+            outcome = self
+                .call_with_retries(Request::get(path), should_retry)
+                .await;
         }
         outcome
     }
 
     /// Sends a GET request without adding a `consistency` parameter, for routes that take none,
     /// such as `/journal` and `/whoami`.
-    pub async fn ask<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+    pub async fn get_plain<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         self.call(Request::get(path)).await
     }
 
@@ -261,26 +266,27 @@ impl Client {
     /// Uploads a file to the first member that accepts it. There is no timeout, because the
     /// duration depends on the network.
     pub async fn send_file<T: DeserializeOwned>(&self, to: &str, file: &Path) -> Result<T, Error> {
-        let unread = |error: std::io::Error| Error::Setting {
+        let read_error = |error: std::io::Error| Error::Setting {
             what: format!("failed to read {}: {error}", file.display()),
         };
-        let mut lost = "no endpoint is configured".to_owned();
+        let mut last_error = "no endpoint is configured".to_owned();
         for _ in &self.members {
             let Some(member) = self.member() else { break };
-            let opened = tokio::fs::File::open(file).await.map_err(unread)?;
-            let size = opened.metadata().await.map_err(unread)?.len();
-            let body = reqwest::Body::wrap_stream(ReaderStream::with_capacity(opened, CHUNK));
+            let opened = tokio::fs::File::open(file).await.map_err(read_error)?;
+            let size = opened.metadata().await.map_err(read_error)?.len();
+            let body =
+                reqwest::Body::wrap_stream(ReaderStream::with_capacity(opened, UPLOAD_CHUNK_SIZE));
             let request = self.request(member, Method::PUT, to);
             let sent = request.header("content-length", size).body(body).send();
             match sent.await {
                 Ok(response) if response.status().is_success() => {
                     return response.json().await.map_err(|error| Error::NotUnderstood {
                         member: member.name.clone(),
-                        why: chain(&error),
+                        why: error_chain(&error),
                     });
                 }
-                Ok(response) => return Err(Error::Refused(refused(response).await)),
-                Err(error) => lost = why(&error),
+                Ok(response) => return Err(Error::Refused(read_error_response(response).await)),
+                Err(error) => last_error = why(&error),
             }
             // The server rejects an unauthorized or rate-limited upload immediately, and the client
             // can miss that response while it is still sending. Repeat the request without a body
@@ -288,18 +294,22 @@ impl Client {
             if let Ok(answer) = self.request(member, Method::PUT, to).send().await
                 && matches!(answer.status().as_u16(), 401 | 403 | 429)
             {
-                return Err(Error::Refused(refused(answer).await));
+                return Err(Error::Refused(read_error_response(answer).await));
             }
-            self.turn();
+            self.next_member();
         }
-        Err(self.unreachable(lost))
+        Err(self.unreachable(last_error))
     }
 
     /// Opens a plan's event stream on the first member that responds, resuming after the cursor
     /// `after`.
-    pub async fn events(&self, plan: &str, after: Option<Place>) -> Result<Response, Error> {
+    pub async fn events(
+        &self,
+        plan: &str,
+        after: Option<JournalCursor>,
+    ) -> Result<Response, Error> {
         let path = format!("/plans/{plan}/events");
-        let mut lost = String::new();
+        let mut last_error = String::new();
         for _ in &self.members {
             let Some(member) = self.member() else { break };
             let mut request = self.request(member, Method::GET, &path);
@@ -308,110 +318,112 @@ impl Client {
             }
             match request.send().await {
                 Ok(response) if response.status().is_success() => return Ok(response),
-                Ok(response) => return Err(Error::Refused(refused(response).await)),
-                Err(error) => lost = why(&error),
+                Ok(response) => return Err(Error::Refused(read_error_response(response).await)),
+                Err(error) => last_error = why(&error),
             }
-            self.turn();
+            self.next_member();
         }
-        Err(self.unreachable(lost))
+        Err(self.unreachable(last_error))
     }
 
     /// Makes the next call start at the next member.
-    pub fn turn(&self) {
-        self.at.fetch_add(1, Ordering::Relaxed);
+    pub fn next_member(&self) {
+        self.current.fetch_add(1, Ordering::Relaxed);
     }
 
     async fn call<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<T, Error> {
-        self.call_while(request, Refused::is_worth_retrying).await
+        self.call_with_retries(request, ErrorResponse::is_retryable)
+            .await
     }
 
     /// Sends a request, retrying across members until the timeout. Transport errors are always
     /// retried, and error responses only if the predicate accepts them.
-    async fn call_while<T: DeserializeOwned>(
+    async fn call_with_retries<T: DeserializeOwned>(
         &self,
         request: Request<'_>,
-        again: impl Fn(&Refused) -> bool,
+        should_retry: impl Fn(&ErrorResponse) -> bool,
     ) -> Result<T, Error> {
-        let began = Instant::now();
-        let mut end = began + self.settings.timeout;
+        let started = Instant::now();
+        let mut end = started + self.settings.timeout;
         let mut untried = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
         let mut reached = false;
         // The error of an earlier attempt whose outcome is unknown. It takes precedence over later
         // transient errors, which do not show that the write had no effect.
-        let mut unsettled = None;
+        let mut unknown_outcome = None;
         loop {
             let Some(member) = self.member() else {
                 return Err(self.unreachable("no endpoint is configured".to_owned()));
             };
-            let asked = Instant::now();
+            let sent_at = Instant::now();
             // A frozen member accepts connections but never responds. Split the remaining time so
             // that every untried member gets a share.
-            let left = end.saturating_duration_since(asked) / untried.max(1);
+            let left = end.saturating_duration_since(sent_at) / untried.max(1);
             untried = untried.saturating_sub(1);
-            let sent = self.filled(member, &request).timeout(left).send().await;
+            let sent = self.attempt(member, &request).timeout(left).send().await;
             let (error, pause, took) = match sent {
                 Ok(response) if response.status().is_success() => {
                     let why = |error: reqwest::Error| Error::NotUnderstood {
                         member: member.name.clone(),
-                        why: chain(&error),
+                        why: error_chain(&error),
                     };
                     return response.json().await.map_err(why);
                 }
                 Ok(response) => {
                     reached = true;
                     let pause = retry_after(&response);
-                    let refused = refused(response).await;
-                    let (is_unknown, goes_on) = (refused.is_unknown(), again(&refused));
+                    let refused = read_error_response(response).await;
+                    let (is_unknown, is_retryable) =
+                        (refused.is_outcome_unknown(), should_retry(&refused));
                     let is_leaderless = refused.is_leaderless();
                     let error = Error::Refused(refused);
-                    if !goes_on {
+                    if !is_retryable {
                         // "No leader" does not tell us whether an earlier attempt took effect.
-                        let doubt = unsettled.filter(|_| is_leaderless);
-                        return Err(doubt.unwrap_or(error));
+                        let earlier = unknown_outcome.filter(|_| is_leaderless);
+                        return Err(earlier.unwrap_or(error));
                     }
                     if is_unknown {
-                        unsettled = Some(error.clone());
+                        unknown_outcome = Some(error.clone());
                     }
-                    (error, pause, asked.elapsed())
+                    (error, pause, sent_at.elapsed())
                 }
                 Err(error) => {
                     let why = why(&error);
                     reached |= !error.is_connect();
                     if request.key.is_some() && !error.is_connect() {
-                        unsettled = Some(Error::OutcomeUnknown { why: why.clone() });
+                        unknown_outcome = Some(Error::OutcomeUnknown { why: why.clone() });
                     }
-                    (self.unreachable(why), PAUSE, Duration::ZERO)
+                    (self.unreachable(why), RETRY_DELAY, Duration::ZERO)
                 }
             };
             match &error {
                 // The member is still downloading the release. Stay with it, because another member
                 // would start over.
-                Error::Refused(refused) if refused.is_under_way() => {
+                Error::Refused(refused) if refused.is_being_fetched() => {
                     end = Instant::now() + self.settings.timeout;
                 }
-                _ => self.turn(),
+                _ => self.next_member(),
             }
-            let given_up = !reached && began.elapsed() >= UNREACHED_MAX;
+            let given_up = !reached && started.elapsed() >= UNREACHABLE_TIMEOUT;
             // Stop if there is no time to wait for another response. A timed-out attempt would
             // replace the server's definite error with an unknown outcome.
             if given_up || Instant::now() + pause + took >= end {
-                return Err(unsettled.unwrap_or(error));
+                return Err(unknown_outcome.unwrap_or(error));
             }
             sleep(pause).await;
         }
     }
 
     /// Builds one attempt of `request`, including its idempotency key and body.
-    fn filled(&self, member: &Member, request: &Request<'_>) -> reqwest::RequestBuilder {
-        let mut filled = self.request(member, request.method.clone(), request.path);
+    fn attempt(&self, member: &Member, request: &Request<'_>) -> reqwest::RequestBuilder {
+        let mut attempt = self.request(member, request.method.clone(), request.path);
         if let Some(key) = &request.key {
-            filled = filled.header("idempotency-key", key);
+            attempt = attempt.header("idempotency-key", key);
         }
         if let Some(body) = &request.body {
             let kind = "application/json";
-            filled = filled.header("content-type", kind).body(body.clone());
+            attempt = attempt.header("content-type", kind).body(body.clone());
         }
-        filled
+        attempt
     }
 
     fn request(&self, member: &Member, method: Method, path: &str) -> reqwest::RequestBuilder {
@@ -428,7 +440,8 @@ impl Client {
 
     fn member(&self) -> Option<&Member> {
         let count = self.members.len().max(1);
-        self.members.get(self.at.load(Ordering::Relaxed) % count)
+        self.members
+            .get(self.current.load(Ordering::Relaxed) % count)
     }
 
     /// Returns the idempotency key for a new write.
@@ -448,30 +461,30 @@ impl Client {
 
 /// Builds the HTTP client for one endpoint.
 fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error> {
-    let unusable = |what: String| Error::Setting { what };
+    let config_error = |what: String| Error::Setting { what };
     let (name, base, builder) = match endpoint {
         Endpoint::ControlSocket(path) => (
             path.display().to_string(),
             "http://localhost".to_owned(),
-            outgoing::builder(Trust::Nobody).unix_socket(path.as_path()),
+            outgoing::builder(TlsTrust::NoCertificates).unix_socket(path.as_path()),
         ),
         Endpoint::Url(url) => {
             let url = url.trim_end_matches('/').to_owned();
             let trust = match authority {
-                Some(pem) => Named::read(pem, None)
-                    .map(Trust::Named)
-                    .map_err(|why| unusable(format!("invalid CA certificate: {why}")))?,
-                None if url.starts_with("https:") => Trust::System,
-                None => Trust::Nobody,
+                Some(pem) => TrustedCertificates::from_pem(pem, None)
+                    .map(TlsTrust::Custom)
+                    .map_err(|why| config_error(format!("invalid CA certificate: {why}")))?,
+                None if url.starts_with("https:") => TlsTrust::System,
+                None => TlsTrust::NoCertificates,
             };
             (url.clone(), url, outgoing::builder(trust))
         }
     };
-    let http = builder.connect_timeout(CONNECT_TIME_MAX).build();
+    let http = builder.connect_timeout(CONNECT_TIMEOUT).build();
     let http = http.map_err(|error| {
-        unusable(format!(
+        config_error(format!(
             "failed to create a client for {name}: {}",
-            chain(&error)
+            error_chain(&error)
         ))
     })?;
     Ok(Member { name, base, http })
@@ -480,7 +493,9 @@ fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error
 fn retry_after(response: &Response) -> Duration {
     let given = response.headers().get("retry-after");
     let seconds = given.and_then(|value| value.to_str().ok()?.parse().ok());
-    seconds.map_or(PAUSE, Duration::from_secs).min(PAUSE_MAX)
+    seconds
+        .map_or(RETRY_DELAY, Duration::from_secs)
+        .min(RETRY_DELAY_MAX)
 }
 
 /// Describes a transport error. For a connection failure, returns only the root cause, because the
@@ -490,11 +505,11 @@ fn why(error: &reqwest::Error) -> String {
     while let Some(cause) = at.source().filter(|_| error.is_connect()) {
         at = cause;
     }
-    chain(at)
+    error_chain(at)
 }
 
 /// Formats an error with all of its causes. reqwest's own message is just "error sending request".
-fn chain(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut at = error.source();
     while let Some(cause) = at {

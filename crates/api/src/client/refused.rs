@@ -7,19 +7,19 @@ use crate::problem::Problem;
 
 /// An error response from the API.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Refused {
+pub struct ErrorResponse {
     pub status: u16,
     pub body: Problem,
 }
 
-impl Refused {
+impl ErrorResponse {
     /// Returns true if the member could not reach a leader. Nothing was changed.
     pub fn is_leaderless(&self) -> bool {
         matches!(self.body.code.as_str(), "no_leader" | "quorum_lost")
     }
 
     /// Returns true if the write may or may not have been committed.
-    pub fn is_unknown(&self) -> bool {
+    pub fn is_outcome_unknown(&self) -> bool {
         self.body.code == "outcome_unknown"
     }
 
@@ -34,19 +34,19 @@ impl Refused {
     }
 
     /// Returns true if the plan's revision has changed since the caller read it.
-    pub fn is_outdated(&self) -> bool {
+    pub fn is_revision_mismatch(&self) -> bool {
         self.body.code == "revision_mismatch"
     }
 
     /// Returns true if the member is still downloading the release's archive.
-    pub fn is_under_way(&self) -> bool {
+    pub fn is_being_fetched(&self) -> bool {
         self.body.code == "being_fetched"
     }
 
     /// Returns true if the same request may succeed later or on another member.
-    pub fn is_worth_retrying(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         matches!(self.status, 429)
-            || self.is_under_way()
+            || self.is_being_fetched()
             || matches!(
                 self.body.code.as_str(),
                 "no_leader"
@@ -60,7 +60,7 @@ impl Refused {
 }
 
 /// Reads an error response.
-pub async fn refused(response: Response) -> Refused {
+pub async fn read_error_response(response: Response) -> ErrorResponse {
     let status = response.status();
     // A proxy may have responded with a body in its own format.
     let body = response.json().await.unwrap_or_else(|_| Problem {
@@ -70,7 +70,7 @@ pub async fn refused(response: Response) -> Refused {
         details: json!({}),
         remedy: String::new(),
     });
-    Refused {
+    ErrorResponse {
         status: status.as_u16(),
         body,
     }

@@ -16,7 +16,7 @@ use clap::Subcommand;
 use crate::exit::{Exit, Failure};
 use crate::output::term::{data, note};
 use crate::output::{Column, columns, confirm};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -77,17 +77,18 @@ pub enum EpochVerb {
 
 const EPOCHS: &[Column<Epochs>] = columns![Epochs:
     "cluster" cluster, "identity epoch" identity, "snapshot epoch" snapshot,
-    "administrators" administrators, "scheduled replacements" replacements as waiting,
+    "administrators" administrators, "scheduled replacements" replacements as format_replacements,
 ];
 
-fn waiting(replacements: &[Replacement]) -> String {
-    let told = |one: &Replacement| format!("{} with {} at epoch {}", one.old, one.new, one.epoch);
-    output::cell(&replacements.iter().map(told).collect::<Vec<_>>())
+fn format_replacements(replacements: &[Replacement]) -> String {
+    let describe =
+        |one: &Replacement| format!("{} with {} at epoch {}", one.old, one.new, one.epoch);
+    output::cell(&replacements.iter().map(describe).collect::<Vec<_>>())
 }
 
-pub async fn run(session: &Session, verbs: Verbs) -> Done {
+pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     let client = &session.client;
-    let epochs: Epochs = client.get_confirmed("/epochs").await?;
+    let epochs: Epochs = client.get_linearizable("/epochs").await?;
     match verbs {
         Verbs::Admin(AdminVerb::Sign {
             old,
@@ -95,14 +96,14 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
             key,
             at_epoch,
         }) => {
-            check(&epochs, &old, at_epoch)?;
+            validate_replacement(&epochs, &old, at_epoch)?;
             let cluster = &epochs.cluster;
             let flag = at_epoch.map_or_else(String::new, |epoch| format!(" --at-epoch {epoch}"));
             let when =
                 at_epoch.map_or_else(String::new, |epoch| format!(" at identity epoch {epoch}"));
             let question =
                 format!("Sign the replacement of {old} with {new} in cluster {cluster}{when}?");
-            confirm::agree(session, &question)?;
+            confirm::yes_no(session, &question)?;
             let message = statement(cluster, &old, &new, epochs.replaced, at_epoch);
             let signature = keys::signature(&key, message.as_bytes()).await;
             data(&Base64::from(signature.map_err(Failure::usage)?).to_string());
@@ -130,12 +131,12 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
             .await?;
         }
         Verbs::Epoch(EpochVerb::Show) => {
-            output::fields(session.globals.output, &epochs, &epochs, EPOCHS);
+            output::print_fields(session.globals.output, &epochs, &epochs, EPOCHS);
         }
         Verbs::Epoch(EpochVerb::Advance) => {
             let from = epochs.identity;
             client
-                .post::<api::Done>("/epochs/identity", &Advance { from })
+                .post::<api::WriteOutcome>("/epochs/identity", &Advance { from })
                 .await?;
             note!("advanced to identity epoch {}", from + 1);
             for due in epochs
@@ -151,20 +152,24 @@ pub async fn run(session: &Session, verbs: Verbs) -> Done {
 }
 
 /// Rejects an invalid replacement before the approver signs it.
-fn check(epochs: &Epochs, old: &String, at_epoch: Option<u64>) -> Result<(), Failure> {
+fn validate_replacement(
+    epochs: &Epochs,
+    old: &String,
+    at_epoch: Option<u64>,
+) -> Result<(), Failure> {
     // Check only the old administrator, who may have revoked the new one's token.
     if !epochs.administrators.contains(old) {
         let known = epochs.administrators.join(", ");
-        let what = format!("`{old}` is not an administrator (administrators: {known})");
-        return Err(Failure::usage(what));
+        let message = format!("`{old}` is not an administrator (administrators: {known})");
+        return Err(Failure::usage(message));
     }
     if let Some(past) = at_epoch.filter(|at| *at <= epochs.identity) {
         let now = epochs.identity;
-        let what = format!(
+        let message = format!(
             "identity epoch {past} has already started (current epoch: {now}); pass a later epoch, \
              or omit `--at-epoch` for an immediate replacement"
         );
-        return Err(Failure::usage(what));
+        return Err(Failure::usage(message));
     }
     Ok(())
 }
@@ -172,7 +177,7 @@ fn check(epochs: &Epochs, old: &String, at_epoch: Option<u64>) -> Result<(), Fai
 async fn replace(session: &Session, body: ReplaceAdmin, epoch: u64) -> Result<(), Failure> {
     let (client, old, new) = (&session.client, &body.old, &body.new);
     client
-        .post::<api::Done>("/admins/replacements", &body)
+        .post::<api::WriteOutcome>("/admins/replacements", &body)
         .await?;
     if let Some(later) = body.at_epoch.filter(|at| *at > epoch) {
         note!("{old} remains an administrator until identity epoch {later} (current: {epoch})");

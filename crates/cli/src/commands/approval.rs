@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_api::client::Refused;
+use aegis_updates_api::client::ErrorResponse;
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{Plan, PlanStatus};
-use aegis_updates_api::plans::{Approve, PlanWritten, ShownPlan, Written};
+use aegis_updates_api::plans::{Approve, PlanRef, PlanResponse, PlanWriteResponse};
 use aegis_updates_api::summary::Summary;
 use aegis_updates_core::plans::approval::statement;
 use aegis_updates_core::plans::spec::Release;
@@ -18,15 +18,15 @@ use tokio::time::sleep;
 use crate::exit::{Exit, Failure};
 use crate::output::confirm;
 use crate::output::term::note;
-use crate::{Done, Session};
+use crate::{CommandResult, Session};
 
 /// Interval between polls for new approvals.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shows the plan, asks for confirmation, signs the approval locally and submits it.
-pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
+pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
     let path = format!("/plans/{id}");
-    let ShownPlan { plan, .. } = session.client.get(&path).await?;
+    let PlanResponse { plan, .. } = session.client.get(&path).await?;
     let Cluster { cluster, .. } = session.client.get("/cluster").await?;
     let release = release(&plan).ok_or_else(|| {
         Failure::usage(format!(
@@ -60,8 +60,8 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
         plan.creator
     );
     note!("  from {url}\n  sha256 {sha256}");
-    note_risks(&plan);
-    confirm::agree(session, "Approve this plan?")?;
+    print_risks(&plan);
+    confirm::yes_no(session, "Approve this plan?")?;
     let message = statement(
         &cluster,
         plan.id,
@@ -75,8 +75,8 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
         signature: signature.await.map_err(Failure::usage)?.into(),
     };
     let path = format!("{path}/approvals");
-    let answer: PlanWritten = session.client.post(&path, &body).await?;
-    if let Written::Whole(plan) = answer.plan {
+    let answer: PlanWriteResponse = session.client.post(&path, &body).await?;
+    if let PlanRef::Whole(plan) = answer.plan {
         let (given, needed) = (plan.approved_by.len(), plan.approvals_needed);
         if given < needed || !plan.approvals_missing.is_empty() {
             note!("approved; the plan has {given} of {needed} required approvals")
@@ -88,14 +88,18 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> Done {
 }
 
 /// Prints what an approver should know besides the release.
-fn note_risks(plan: &Plan) {
+fn print_risks(plan: &Plan) {
     if plan.strategy.hard_fork {
         note!("  hard fork: all nodes stop at once, which causes downtime");
     }
     if plan.point_of_no_return.is_some() {
         note!("  irreversible: it cannot be rolled back once the first node restarts");
     }
-    for line in plan.data_policy.iter().flat_map(|policy| policy.lines()) {
+    for line in plan
+        .data_policy
+        .iter()
+        .flat_map(|policy| policy.statement_lines())
+    {
         note!("  data checks: {line}");
     }
     if !plan.approved_by.is_empty() {
@@ -114,24 +118,24 @@ fn release(plan: &Plan) -> Option<Release> {
 
 /// Waits until the plan has its approvals. Returns `false`, leaving the plan pending, on
 /// `--detach`, `--timeout` or Ctrl-C.
-pub async fn awaited(
+pub async fn wait_for_approval(
     session: &Session,
     id: &str,
-    refused: &Refused,
+    refused: &ErrorResponse,
     detach: bool,
 ) -> Result<bool, Failure> {
     note!("{}\n  {}", refused.body.error, refused.body.remedy);
-    let later = || {
+    let leave_pending = || {
         note!(
             "{id} is still pending. Once it is approved, start it with `aegis-updates plan execute {id}`"
         );
         Ok(false)
     };
     if detach {
-        return later();
+        return leave_pending();
     }
     note!("waiting for approval; press Ctrl-C to stop waiting and leave the plan pending");
-    let time_is_up = async {
+    let timed_out = async {
         match session.globals.timeout {
             Some(timeout) => sleep(timeout.as_duration()).await,
             None => std::future::pending().await,
@@ -139,17 +143,21 @@ pub async fn awaited(
     };
     tokio::select! {
         approved = approved(session, id) => approved.map(|()| true),
-        () = time_is_up => later(),
-        _ = tokio::signal::ctrl_c() => later(),
+        () = timed_out => leave_pending(),
+        _ = tokio::signal::ctrl_c() => leave_pending(),
     }
 }
 
 async fn approved(session: &Session, id: &str) -> Result<(), Failure> {
-    let mut told: Vec<String> = Vec::new();
+    let mut announced: Vec<String> = Vec::new();
     loop {
-        let shown: ShownPlan = session.client.get(&format!("/plans/{id}")).await?;
+        let shown: PlanResponse = session.client.get(&format!("/plans/{id}")).await?;
         let plan = shown.plan;
-        for name in plan.approved_by.iter().filter(|name| !told.contains(name)) {
+        for name in plan
+            .approved_by
+            .iter()
+            .filter(|name| !announced.contains(name))
+        {
             note!("approved by {name}");
         }
         // An approver may already have started the plan, so also stop once it is no longer pending.
@@ -158,7 +166,7 @@ async fn approved(session: &Session, id: &str) -> Result<(), Failure> {
         if plan.status != PlanStatus::Pending || has_all {
             return Ok(());
         }
-        told = plan.approved_by;
-        sleep(PAUSE).await;
+        announced = plan.approved_by;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -17,7 +17,7 @@ use aegis_updates_core::base::format::Versioned;
 use clap::Subcommand;
 use tempfile::NamedTempFile;
 
-use super::exported::{Head, check};
+use super::exported::{BackupHeader, verify_export};
 use super::{journal, snapshot};
 use crate::Session;
 use crate::exit::Failure;
@@ -26,7 +26,7 @@ use crate::output::{confirm, term};
 
 /// Number of state snapshots to try. The connected member may have been unreachable when one was
 /// taken.
-const TRIES: usize = 5;
+const SNAPSHOT_ATTEMPTS: usize = 5;
 
 #[derive(Debug, Subcommand)]
 pub enum ArchiveVerb {
@@ -48,9 +48,9 @@ pub async fn run(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
     match verb {
         ArchiveVerb::Backup => backup(session).await,
         ArchiveVerb::Restore { file } if file == Path::new("-") => {
-            let unread = |error| Failure::usage(format!("failed to read stdin: {error}"));
-            let mut copy = NamedTempFile::new().map_err(unread)?;
-            io::copy(&mut io::stdin(), &mut copy).map_err(unread)?;
+            let read_error = |error| Failure::usage(format!("failed to read stdin: {error}"));
+            let mut copy = NamedTempFile::new().map_err(read_error)?;
+            io::copy(&mut io::stdin(), &mut copy).map_err(read_error)?;
             restore(session, copy.path()).await
         }
         ArchiveVerb::Restore { file } => restore(session, &file).await,
@@ -63,9 +63,9 @@ async fn backup(session: &Session) -> Result<(), Failure> {
                    `aegis-updates cluster backup | age -r KEY > FILE` to encrypt it";
         return Err(Failure::usage(how));
     }
-    let backup = proven(session).await?;
+    let backup = fetch_verified_state(session).await?;
     let (cluster, epoch) = (backup.cluster.clone(), backup.epoch);
-    let head = serde_json::to_string(&Versioned::new(Head { backup }));
+    let head = serde_json::to_string(&Versioned::new(BackupHeader { backup }));
     let head = head.map_err(|error| Failure::usage(error.to_string()))?;
     term::written(&head)
         .map_err(|error| Failure::usage(format!("failed to write the backup: {error}")))?;
@@ -79,17 +79,19 @@ async fn backup(session: &Session) -> Result<(), Failure> {
 
 /// Takes a state snapshot and returns the state that it covers, on which a majority of the members
 /// agree.
-async fn proven(session: &Session) -> Result<Records, Failure> {
-    for _ in 0..TRIES {
-        let taken = snapshot::take(session, ProposeSnapshot::default()).await?;
-        if taken.status != SnapshotStatus::Committed {
-            let why = taken.detail.unwrap_or_else(|| "timed out".to_owned());
+async fn fetch_verified_state(session: &Session) -> Result<Records, Failure> {
+    for _ in 0..SNAPSHOT_ATTEMPTS {
+        let state_snapshot = snapshot::take(session, ProposeSnapshot::default()).await?;
+        if state_snapshot.status != SnapshotStatus::Committed {
+            let why = state_snapshot
+                .detail
+                .unwrap_or_else(|| "timed out".to_owned());
             return Err(Failure::usage(format!(
                 "failed to take a state snapshot: {why}"
             )));
         }
-        let records: Records = session.client.get_confirmed("/records").await?;
-        if records.snapshot == Some(taken.id) {
+        let records: Records = session.client.get_linearizable("/records").await?;
+        if records.snapshot == Some(state_snapshot.id) {
             return Ok(records);
         }
     }
@@ -99,23 +101,23 @@ async fn proven(session: &Session) -> Result<Records, Failure> {
 }
 
 async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
-    let backup = read(file)?;
-    let kept = backup
+    let backup = read_backup(file)?;
+    let without_plans = backup
         .rows
         .iter()
         .filter(|row| !row.key.starts_with("plan/"));
     let body = Restore {
         cluster: backup.cluster.clone(),
         epoch: backup.epoch,
-        rows: kept.cloned().collect(),
+        rows: without_plans.cloned().collect(),
     };
     let at = backup.at.unwrap_or_default();
     let question = format!(
         "Restore the state of cluster {} as of {at}?",
         backup.cluster
     );
-    confirm::agree(session, &question)?;
-    let api::Done { .. } = session.client.post("/records", &body).await?;
+    confirm::yes_no(session, &question)?;
+    let api::WriteOutcome { .. } = session.client.post("/records", &body).await?;
     note!("restored the tokens, scopes, settings and trusted release repository");
     note!("to join the other hosts, create a token for each: `aegis-updates cluster join-token`");
     Ok(())
@@ -123,23 +125,29 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
 
 /// Reads the state from a backup. Fails unless the journal is intact and contains a state snapshot
 /// with the state's digest.
-fn read(file: &Path) -> Result<Records, Failure> {
-    let bad = |what: String| Failure::usage(format!("{}: {what}", file.display()));
-    let opened = File::open(file).map_err(|error| bad(error.to_string()))?;
+fn read_backup(file: &Path) -> Result<Records, Failure> {
+    let invalid = |what: String| Failure::usage(format!("{}: {what}", file.display()));
+    let opened = File::open(file).map_err(|error| invalid(error.to_string()))?;
     let first = BufReader::new(opened).lines().next();
-    let first = first.transpose().map_err(|error| bad(error.to_string()))?;
+    let first = first
+        .transpose()
+        .map_err(|error| invalid(error.to_string()))?;
     let first = first.unwrap_or_default();
-    format::check(first.as_bytes()).map_err(|newer| bad(newer.to_string()))?;
+    format::check(first.as_bytes()).map_err(|newer| invalid(newer.to_string()))?;
     let head = serde_json::from_str(&first);
-    let Head { backup } =
-        head.map_err(|_| bad("not a complete backup, or still encrypted".to_owned()))?;
+    let BackupHeader { backup } =
+        head.map_err(|_| invalid("not a complete backup, or still encrypted".to_owned()))?;
     let digest = backup.digest();
-    let export =
-        check(file, &[])?.map_err(|what| bad(format!("the backup was modified: {what}")))?;
-    if export.snapshots.iter().any(|taken| taken.records == digest) {
+    let export = verify_export(file, &[])?
+        .map_err(|what| invalid(format!("the backup was modified: {what}")))?;
+    if export
+        .snapshots
+        .iter()
+        .any(|state_snapshot| state_snapshot.state_digest == digest)
+    {
         Ok(backup)
     } else {
-        Err(bad(
+        Err(invalid(
             "the backup was modified: its cluster state matches no state snapshot in its journal"
                 .to_owned(),
         ))

@@ -2,7 +2,7 @@
 //! applies to every member.
 
 use aegis_updates_api as api;
-use aegis_updates_api::cache::{Cached, Invalidate, Keep, path};
+use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue, path};
 use aegis_updates_core::base::base64::Base64;
 use aegis_updates_core::journal::family::Family;
 use clap::Subcommand;
@@ -11,7 +11,7 @@ use super::journal::follow_family;
 use crate::exit::Exit;
 use crate::output::term::note;
 use crate::output::{Column, columns};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -67,28 +67,28 @@ pub enum CacheVerb {
     Follow,
 }
 
-const CACHED: &[Column<Cached>] = columns![Cached:
+const CACHED: &[Column<CachedValue>] = columns![CachedValue:
     "key" key, "value" value as text, "epoch" epoch, "valid from epoch" floor,
     "hit ratio" hit_ratio as percent,
 ];
 
-pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> Done {
+pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> CommandResult {
     let client = &session.client;
     match verb {
         CacheVerb::Get { key } => {
-            let answer: Cached = client.get_confirmed(&path(&key)).await?;
-            output::fields(session.globals.output, &answer, &answer, CACHED);
-            if answer.value.is_none() {
+            let response: CachedValue = client.get_linearizable(&path(&key)).await?;
+            output::print_fields(session.globals.output, &response, &response, CACHED);
+            if response.value.is_none() {
                 note!("no valid value is cached for {key} on this member");
                 return Ok(Exit::Refused);
             }
         }
         CacheVerb::Set { key, value, epoch } => {
-            let body = Keep {
+            let body = PutCacheValue {
                 value: value.into_bytes().into(),
                 epoch,
             };
-            let api::Done { changed } = client.put(&path(&key), &body).await?;
+            let api::WriteOutcome { changed } = client.put(&path(&key), &body).await?;
             if !changed {
                 note!(
                     "{key} was not stored: a newer value exists, or cache epoch {epoch} was invalidated"
@@ -97,8 +97,8 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> Done {
             }
         }
         CacheVerb::Valid { key, epoch } => {
-            let answer: Cached = client.get_confirmed(&path(&key)).await?;
-            let floor = answer.floor;
+            let response: CachedValue = client.get_linearizable(&path(&key)).await?;
+            let floor = response.floor;
             if epoch < floor {
                 note!("no: values of {key} are valid from cache epoch {floor}");
                 return Ok(Exit::Refused);
@@ -108,7 +108,7 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> Done {
         CacheVerb::Follow => return follow_family(session, Family::CacheInvalidated).await,
         CacheVerb::Invalidate { keys, epoch, .. } => {
             let body = Invalidate { keys, epoch };
-            let api::Done { changed } = client.post("/cache/invalidations", &body).await?;
+            let api::WriteOutcome { changed } = client.post("/cache/invalidations", &body).await?;
             if changed {
                 note!("invalidated values from before cache epoch {epoch} on every member")
             } else {

@@ -6,11 +6,12 @@
 use std::path::{Path, PathBuf};
 
 use aegis_updates_api as api;
-use aegis_updates_api::Nothing;
+use aegis_updates_api::EmptyBody;
 use aegis_updates_api::cluster::{
-    Cluster, Finalize, Finalized, Member, Members, Moved, OwnCa, Replace, ReplaceCa, Set, Transfer,
+    Cluster, Finalize, Finalized, Member, MemberAddressRequest, Members, ProvidedCa, ReplaceCa,
+    ReplaceMemberRequest, SettingsRequest, TransferLeaderRequest,
 };
-use aegis_updates_api::tokens::Lasting;
+use aegis_updates_api::tokens::TokenTtl;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::version::Supported;
 use aegis_updates_core::state_machine::commands as machine;
@@ -23,7 +24,7 @@ use crate::args::DEFAULT_CONFIG;
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
 use crate::output::{Column, columns, confirm};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -179,7 +180,7 @@ pub struct Settings {
 }
 
 /// Prints the cleanup steps that follow the removal of a member.
-fn left(node: &str) {
+fn print_removal_hints(node: &str) {
     note!(
         "removed {node} from the cluster; if its host still exists, stop the daemon on {node} and \
          run `aegis-updates node leave` there"
@@ -193,7 +194,7 @@ fn left(node: &str) {
 const CLUSTER: &[Column<Cluster>] = columns![Cluster:
     "cluster" cluster, "version" version, "incarnation" incarnation, "leader" leader, "term" term,
     "voters" voters, "learners" learners, "membership changing" changing, "CA rotation" replacing_ca,
-    "active plans" live_plans, "allowed URLs" settings as origins, "required approvals" settings as approvals,
+    "active plans" live_plans, "allowed URLs" settings as format_allowed_urls, "required approvals" settings as approvals,
     "connected to" asked.node, "member role" asked.role, "max supported version" asked.supports.newest,
     "applied index" asked.applied, "quorum ack age (ms)" asked.quorum_ack_age_ms,
     "plaintext" asked.insecure_plaintext,
@@ -206,28 +207,35 @@ const MEMBERS: &[Column<Member>] = columns![Member:
     "MAX VERSION" supports as newest,
 ];
 
-pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Done {
+pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResult {
     let client = &session.client;
     match verb {
         ClusterVerb::Init { .. } | ClusterVerb::Join { .. } | ClusterVerb::Recover { .. } => {
-            let what = "this command must be run locally on the host";
-            return Err(Failure::usage(what));
+            let message = "this command must be run locally on the host";
+            return Err(Failure::usage(message));
         }
         ClusterVerb::Show => show(session, CLUSTER).await?,
         ClusterVerb::Leader => show(session, LEADER).await?,
         ClusterVerb::Members => {
-            let answer: Members = client.get("/cluster/members").await?;
-            output::rows(session.globals.output, &answer, &answer.members, MEMBERS);
-            output::note_age(answer.stale_ms);
+            let response: Members = client.get("/cluster/members").await?;
+            output::print_rows(
+                session.globals.output,
+                &response,
+                &response.members,
+                MEMBERS,
+            );
+            output::warn_if_stale(response.stale_ms);
         }
         ClusterVerb::Transfer { node } => {
-            let body = Transfer { to: node };
-            client.post::<api::Done>("/cluster/leader", &body).await?;
+            let body = TransferLeaderRequest { to: node };
+            client
+                .post::<api::WriteOutcome>("/cluster/leader", &body)
+                .await?;
             note!("transferred leadership to {}", body.to);
         }
-        ClusterVerb::Moved { node, peer } => moved(session, &node, peer).await?,
+        ClusterVerb::Moved { node, peer } => update_address(session, &node, peer).await?,
         ClusterVerb::Promote { node } => {
-            change(session, &node, "promote").await?;
+            change_role(session, &node, "promote").await?;
             note!("promoted {node} to voter");
         }
         ClusterVerb::Demote { node } => {
@@ -236,10 +244,12 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Done {
                 &format!("{node} will be demoted to learner and stop voting."),
             )
             .await?;
-            change(session, &node, "demote").await?;
+            change_role(session, &node, "demote").await?;
             note!("demoted {node} to learner");
         }
-        ClusterVerb::Replace { old, new } => replace(session, Replace { old, new }).await?,
+        ClusterVerb::Replace { old, new } => {
+            replace(session, ReplaceMemberRequest { old, new }).await?
+        }
         ClusterVerb::Remove { node } => {
             confirm::by_name(
                 session,
@@ -247,8 +257,8 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Done {
             )
             .await?;
             let path = format!("/cluster/members/{node}");
-            client.delete::<api::Done>(&path).await?;
-            left(&node);
+            client.delete::<api::WriteOutcome>(&path).await?;
+            print_removal_hints(&node);
         }
         ClusterVerb::Set(settings) => set(session, settings).await?,
         ClusterVerb::Hold(verb) => hold::run(session, verb).await?,
@@ -259,9 +269,9 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Done {
             ca_key,
         } => rotate_ca(session, ca_certificate.zip(ca_key)).await?,
         ClusterVerb::Finalize { to } => {
-            let what = "Raising the cluster version cannot be undone. Daemons that do not \
+            let message = "Raising the cluster version cannot be undone. Daemons that do not \
                         support the new version will no longer start.";
-            confirm::by_name(session, what).await?;
+            confirm::by_name(session, message).await?;
             let version = to.map(aegis_updates_core::base::version::Cluster);
             let body = Finalize { version };
             let raised: Finalized = client.post("/cluster/finalize", &body).await?;
@@ -269,23 +279,23 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Done {
         }
         ClusterVerb::JoinToken { ttl } => {
             let ttl = ttl.map(|ttl| ttl.to_string());
-            let body = Lasting { ttl };
-            let made = client.post("/cluster/join-tokens", &body).await?;
-            super::token::print_secret(session, &made);
+            let body = TokenTtl { ttl };
+            let token = client.post("/cluster/join-tokens", &body).await?;
+            super::token::print_secret(session, &token);
         }
     }
     Ok(Exit::Reached)
 }
 
 async fn show(session: &Session, columns: &[Column<Cluster>]) -> Result<(), Failure> {
-    let answer: Cluster = session.client.get("/cluster").await?;
-    output::fields(session.globals.output, &answer, &answer, columns);
-    output::note_age(answer.stale_ms);
+    let response: Cluster = session.client.get("/cluster").await?;
+    output::print_fields(session.globals.output, &response, &response, columns);
+    output::warn_if_stale(response.stale_ms);
     Ok(())
 }
 
 async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
-    let body = Set {
+    let body = SettingsRequest {
         url_allow: settings.url_allow,
         release_source: settings.release_source,
         max_voters: settings.max_voters,
@@ -293,7 +303,7 @@ async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
         snapshot_every: settings.snapshot_every,
     };
     let path = "/cluster/settings";
-    let api::Done { changed } = session.client.post(path, &body).await?;
+    let api::WriteOutcome { changed } = session.client.post(path, &body).await?;
     let cluster: Cluster = session.client.get("/cluster").await?;
     let Some(now) = cluster.settings else {
         return Ok(());
@@ -335,12 +345,12 @@ async fn rotate_ca(session: &Session, own: Option<(PathBuf, PathBuf)>) -> Result
     };
     let own = own.map(|(certificate, key)| {
         let (certificate, key) = (read(&certificate)?, read(&key)?);
-        Ok::<_, Failure>(OwnCa { certificate, key })
+        Ok::<_, Failure>(ProvidedCa { certificate, key })
     });
     let body = ReplaceCa {
         ca: own.transpose()?,
     };
-    let api::Done { changed } = session.client.post("/cluster/ca", &body).await?;
+    let api::WriteOutcome { changed } = session.client.post("/cluster/ca", &body).await?;
     if changed {
         note!("CA rotation started; it completes automatically once every member uses the new CA")
     } else {
@@ -353,32 +363,44 @@ async fn rotate_ca(session: &Session, own: Option<(PathBuf, PathBuf)>) -> Result
     Ok(())
 }
 
-async fn replace(session: &Session, body: Replace) -> Result<(), Failure> {
-    let Replace { old, new } = &body;
-    let what = format!("{old} will be removed from the cluster and replaced with {new}.");
-    confirm::by_name(session, &what).await?;
+async fn replace(session: &Session, body: ReplaceMemberRequest) -> Result<(), Failure> {
+    let ReplaceMemberRequest { old, new } = &body;
+    let message = format!("{old} will be removed from the cluster and replaced with {new}.");
+    confirm::by_name(session, &message).await?;
     let path = "/cluster/replacements";
-    session.client.post::<api::Done>(path, &body).await?;
+    session
+        .client
+        .post::<api::WriteOutcome>(path, &body)
+        .await?;
     note!("replaced {old} with {new}");
-    left(old);
+    print_removal_hints(old);
     Ok(())
 }
 
 /// Gives the connected member the new address of another member.
-async fn moved(session: &Session, node: &str, peer: String) -> Result<(), Failure> {
-    let (path, body) = (format!("/cluster/members/{node}/address"), Moved { peer });
-    session.client.post::<api::Done>(&path, &body).await?;
+async fn update_address(session: &Session, node: &str, peer: String) -> Result<(), Failure> {
+    let (path, body) = (
+        format!("/cluster/members/{node}/address"),
+        MemberAddressRequest { peer },
+    );
+    session
+        .client
+        .post::<api::WriteOutcome>(&path, &body)
+        .await?;
     note!("this member now connects to {node} at {}", body.peer);
     Ok(())
 }
 
-async fn change(session: &Session, node: &str, verb: &str) -> Result<(), Failure> {
+async fn change_role(session: &Session, node: &str, verb: &str) -> Result<(), Failure> {
     let path = format!("/cluster/members/{node}/{verb}");
-    session.client.post::<api::Done>(&path, &Nothing {}).await?;
+    session
+        .client
+        .post::<api::WriteOutcome>(&path, &EmptyBody {})
+        .await?;
     Ok(())
 }
 
-fn origins(settings: &Option<machine::Settings>) -> String {
+fn format_allowed_urls(settings: &Option<machine::Settings>) -> String {
     output::cell(&settings.as_ref().map(|settings| &settings.url_allow))
 }
 

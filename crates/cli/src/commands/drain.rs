@@ -3,30 +3,30 @@
 
 use std::time::Duration;
 
-use aegis_updates_api::Nothing;
-use aegis_updates_api::again::given;
+use aegis_updates_api::EmptyBody;
+use aegis_updates_api::again::strategy_json;
 use aegis_updates_api::client::Error;
-use aegis_updates_api::nodes::{ShownNode, Undrain};
+use aegis_updates_api::nodes::{NodeResponse, Undrain};
 use aegis_updates_api::plan::{Plan, PlanStatus};
-use aegis_updates_api::plans::{CreatePlan, PlanWritten, Preview};
-use aegis_updates_core::base::duration::{Millis, told};
+use aegis_updates_api::plans::{CreatePlan, PlanWriteResponse, Preview};
+use aegis_updates_core::base::duration::{Millis, format_duration};
 use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::roll::{carry_out, problems, with_cautions};
+use super::roll::{blocking_reasons, run_plan, with_warnings};
 use super::{plan, watch};
 use crate::exit::{Exit, Failure};
 use crate::options::strategy::StrategyArgs;
 use crate::output::term::note;
-use crate::{Done, Session};
+use crate::{CommandResult, Session};
 
 /// Interval between polls for the node's state after an undrain. Hosts report once a second.
-const LAP: Duration = Duration::from_millis(200);
-const SEEN_TRIES: u32 = 15;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_ATTEMPTS: u32 = 15;
 /// Interval between attempts with `--wait`.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The HTTP status returned if another plan started first.
 const CONFLICT: u16 = 409;
 
@@ -49,10 +49,10 @@ pub struct DrainArgs {
     strategy: StrategyArgs,
 }
 
-pub async fn drain(session: &Session, args: DrainArgs) -> Done {
+pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
     if session.globals.reason.is_none() {
-        let what = "draining a node requires `--reason TEXT`, which tells other operators why it is out of rotation";
-        return Err(Failure::usage(what));
+        let message = "draining a node requires `--reason TEXT`, which tells other operators why it is out of rotation";
+        return Err(Failure::usage(message));
     }
     let (node, lasts) = (args.node, args.lasts);
     // Draining a drained node resets its deadline. With `--wait`, the existing drain may belong to
@@ -60,14 +60,17 @@ pub async fn drain(session: &Session, args: DrainArgs) -> Done {
     if !args.wait && is_drained(session, &node).await? {
         let path = format!("/nodes/{node}/undrain");
         let after = Some(lasts.to_string());
-        let _: PlanWritten = session.client.post(&path, &Undrain { after }).await?;
-        note!("{node} will stay drained for another {}", told(lasts.0));
+        let _: PlanWriteResponse = session.client.post(&path, &Undrain { after }).await?;
+        note!(
+            "{node} will stay drained for another {}",
+            format_duration(lasts.0)
+        );
         return Ok(Exit::Reached);
     }
-    let body = asked(&node, lasts, given(&args.strategy));
-    let told = |preview: &Preview| previewed(preview, &node, lasts);
+    let body = drain_request(&node, lasts, strategy_json(&args.strategy));
+    let describe = |preview: &Preview| describe_preview(preview, &node, lasts);
     if !args.wait {
-        return carry_out(session, body, false, told).await;
+        return run_plan(session, body, false, describe).await;
     }
     if !session.globals.yes {
         return Err(Failure::usage(
@@ -75,21 +78,21 @@ pub async fn drain(session: &Session, args: DrainArgs) -> Done {
         ));
     }
     // Fail now if the node does not exist, instead of waiting indefinitely.
-    let _: ShownNode = session.client.get(&format!("/nodes/{node}")).await?;
-    let mut said = None;
+    let _: NodeResponse = session.client.get(&format!("/nodes/{node}")).await?;
+    let mut last_reason = None;
     loop {
-        let why = match carry_out(session, body.clone(), false, told).await {
+        let why = match run_plan(session, body.clone(), false, describe).await {
             Err(Failure::NotConfirmed(why)) => why,
             Err(Failure::Client(Error::Refused(refused))) if refused.status == CONFLICT => {
                 refused.body.to_string()
             }
             done => return done,
         };
-        if said.as_ref() != Some(&why) {
+        if last_reason.as_ref() != Some(&why) {
             note!("waiting: {why}");
         }
-        said = Some(why);
-        sleep(AGAIN).await;
+        last_reason = Some(why);
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -102,7 +105,7 @@ async fn is_drained(session: &Session, node: &str) -> Result<bool, Failure> {
 }
 
 /// Builds the plan request for a drain.
-pub fn asked(node: &str, lasts: Millis, strategy: Value) -> CreatePlan {
+pub fn drain_request(node: &str, lasts: Millis, strategy: Value) -> CreatePlan {
     CreatePlan {
         nodes: Some(vec![node.to_owned()]),
         ttl: Some(lasts.to_string()),
@@ -112,39 +115,40 @@ pub fn asked(node: &str, lasts: Millis, strategy: Value) -> CreatePlan {
 }
 
 /// Describes the drain for the confirmation prompt, or returns the reasons that it cannot start.
-fn previewed(preview: &Preview, node: &str, lasts: Millis) -> Result<String, String> {
-    let red = problems(preview);
-    if !red.is_empty() {
-        let why = red.join("\n  ");
+fn describe_preview(preview: &Preview, node: &str, lasts: Millis) -> Result<String, String> {
+    let blockers = blocking_reasons(preview);
+    if !blockers.is_empty() {
+        let why = blockers.join("\n  ");
         return Err(format!("{node} cannot be drained now\n  {why}"));
     }
-    let way = format!("Drain {node} for up to {}", told(lasts.0));
-    Ok(with_cautions(way, &preview.cautions))
+    let description = format!("Drain {node} for up to {}", format_duration(lasts.0));
+    Ok(with_warnings(description, &preview.cautions))
 }
 
 /// Ends a drain and follows the plan until the node is back in rotation.
-pub async fn undrain(session: &Session, node: &str) -> Done {
+pub async fn undrain(session: &Session, node: &str) -> CommandResult {
     let path = format!("/nodes/{node}/undrain");
-    let done = watch::act(session, &path, &Nothing {}, |_| PlanStatus::Completed).await;
+    let done =
+        watch::post_and_watch(session, &path, &EmptyBody {}, |_| PlanStatus::Completed).await;
     // The leader learns of the node's readiness shortly after the plan ends. Wait for that, so that
     // the next command does not show the node as still drained.
     let path = format!("/nodes/{node}");
-    for _ in 0..SEEN_TRIES {
-        let shown: ShownNode = session.client.get(&path).await?;
+    for _ in 0..POLL_ATTEMPTS {
+        let shown: NodeResponse = session.client.get(&path).await?;
         if shown.node.ready != Some(false) && shown.node.drained != Some(true) {
             break;
         }
-        sleep(LAP).await;
+        sleep(POLL_INTERVAL).await;
     }
     done
 }
 
 /// Renders the message that the node is drained and its host is ready for maintenance.
-pub fn receipt(plan: &Plan) -> Vec<String> {
+pub fn drained_report(plan: &Plan) -> Vec<String> {
     let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
     let (names, left) = (
         names.join(", "),
-        told(plan.returns_in_ms.unwrap_or_default()),
+        format_duration(plan.returns_in_ms.unwrap_or_default()),
     );
     vec![
         format!(

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_api::again::given;
+use aegis_updates_api::again::strategy_json;
 use aegis_updates_api::plan::PlanStatus;
-use aegis_updates_api::plans::{Edit, EditPlan, PlanWritten, Revisions, ShownPlan, Written};
-use aegis_updates_core::journal::record::who;
+use aegis_updates_api::plans::{
+    Edit, EditPlan, PlanRef, PlanResponse, PlanWriteResponse, Revisions,
+};
+use aegis_updates_core::journal::record::actor_name;
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -16,7 +18,7 @@ use crate::exit::{Exit, Failure};
 use crate::options::strategy::DeadlineArgs;
 use crate::output::Column;
 use crate::output::term::note;
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 #[derive(Debug, Args)]
 pub struct EditArgs {
@@ -52,7 +54,7 @@ struct Difference {
 const EDITS: &[Column<Edit>] = &[
     ("REVISION", |edit| edit.revision.to_string()),
     ("AT", |edit| output::cell(&edit.at)),
-    ("BY", |edit| who(&edit.by).to_owned()),
+    ("BY", |edit| actor_name(&edit.by).to_owned()),
     ("CHANGED", |edit| {
         let reason = edit.reason.iter().map(|why| format!("reason: {why}"));
         let lines: Vec<String> = edit.changes.iter().cloned().chain(reason).collect();
@@ -61,13 +63,13 @@ const EDITS: &[Column<Edit>] = &[
 ];
 const DIFFERENCES: &[Column<Difference>] = &[
     ("FIELD", |difference| difference.field.clone()),
-    ("FIRST → SECOND", from_to),
+    ("FIRST → SECOND", format_change),
 ];
 
-pub async fn edit(session: &Session, args: EditArgs) -> Done {
+pub async fn edit(session: &Session, args: EditArgs) -> CommandResult {
     let is_given = |times: &Value| !times.as_object().is_none_or(Map::is_empty);
     let body = EditPlan {
-        deadlines: Some(given(&args.deadlines)).filter(is_given),
+        deadlines: Some(strategy_json(&args.deadlines)).filter(is_given),
         binary_url: args.url,
         sha256: args.sha256,
     };
@@ -76,10 +78,10 @@ pub async fn edit(session: &Session, args: EditArgs) -> Done {
             "nothing to edit: specify a change, such as `--url URL` or `--verify-deadline 10m`";
         return Err(Failure::usage(what));
     }
-    let path = format!("/plans/{}", plan::meant(session, args.plan).await?);
+    let path = format!("/plans/{}", plan::resolve_id(session, args.plan).await?);
     let revisions = format!("{path}/revisions");
     let before: Revisions = session.client.get(&revisions).await?;
-    let answer: PlanWritten = session.client.patch(&path, &body).await?;
+    let response: PlanWriteResponse = session.client.patch(&path, &body).await?;
     // The edit has been applied, so a failure to read the revisions is not an error.
     if let Ok(Revisions { edits, .. }) = session.client.get(&revisions).await {
         match edits.last().filter(|edit| edit.revision > before.revision) {
@@ -87,32 +89,32 @@ pub async fn edit(session: &Session, args: EditArgs) -> Done {
             None => note!("no change: the plan already has these settings"),
         }
     }
-    match &answer.plan {
+    match &response.plan {
         // Print a pending plan itself: `status` shows little about it, and the editor needs to see
         // who must approve it now.
-        Written::Whole(plan) if plan.status == PlanStatus::Pending => {
-            plan::print_written(session, &answer);
+        PlanRef::Whole(plan) if plan.status == PlanStatus::Pending => {
+            plan::print_write_response(session, &response);
             Ok(Exit::Reached)
         }
-        _ => plan::afterwards(session, &answer).await,
+        _ => plan::print_outcome(session, &response).await,
     }
 }
 
-pub async fn edits(session: &Session, id: &str) -> Done {
+pub async fn edits(session: &Session, id: &str) -> CommandResult {
     let path = format!("/plans/{id}/revisions");
-    let answer: Revisions = session.client.get(&path).await?;
+    let response: Revisions = session.client.get(&path).await?;
     match session.globals.output {
-        Format::Table if answer.edits.is_empty() => note!("{id} has not been edited"),
-        format => output::rows(format, &answer, &answer.edits, EDITS),
+        Format::Table if response.edits.is_empty() => note!("{id} has not been edited"),
+        format => output::print_rows(format, &response, &response.edits, EDITS),
     }
-    output::note_age(answer.stale_ms);
+    output::warn_if_stale(response.stale_ms);
     Ok(Exit::Reached)
 }
 
 /// Compares the requested release, nodes and options of two plans, but not their outcomes.
-pub async fn compare(session: &Session, plans: [&str; 2]) -> Done {
-    let first = asked(session, plans[0]).await?;
-    let second = asked(session, plans[1]).await?;
+pub async fn compare(session: &Session, plans: [&str; 2]) -> CommandResult {
+    let first = requested_fields(session, plans[0]).await?;
+    let second = requested_fields(session, plans[1]).await?;
     let fields: BTreeSet<&String> = first.keys().chain(second.keys()).collect();
     let compared = fields.into_iter().map(|field| Difference {
         field: field.clone(),
@@ -120,20 +122,20 @@ pub async fn compare(session: &Session, plans: [&str; 2]) -> Done {
         second: second.get(field).cloned().unwrap_or_default(),
     });
     let differences: &Vec<_> = &compared.filter(|one| one.first != one.second).collect();
-    let whole = Differences { plans, differences };
+    let document = Differences { plans, differences };
     match session.globals.output {
         Format::Table if differences.is_empty() => {
             note!("the plans have the same release, nodes and options")
         }
-        format => output::rows(format, &whole, differences, DIFFERENCES),
+        format => output::print_rows(format, &document, differences, DIFFERENCES),
     }
     Ok(Exit::Reached)
 }
 
 /// Returns what was requested for a plan, as a flat map of fields.
-async fn asked(session: &Session, id: &str) -> Result<BTreeMap<String, Value>, Failure> {
-    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
-    let whole = json!({
+async fn requested_fields(session: &Session, id: &str) -> Result<BTreeMap<String, Value>, Failure> {
+    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let document = json!({
         "kind": plan.kind,
         "version": plan.version,
         "url": plan.binary_url,
@@ -144,7 +146,7 @@ async fn asked(session: &Session, id: &str) -> Result<BTreeMap<String, Value>, F
         "strategy": plan.strategy,
     });
     let mut fields = BTreeMap::new();
-    flatten(String::new(), whole, &mut fields);
+    flatten(String::new(), document, &mut fields);
     Ok(fields)
 }
 
@@ -159,7 +161,7 @@ fn flatten(name: String, value: Value, into: &mut BTreeMap<String, Value>) {
     }
 }
 
-fn from_to(difference: &Difference) -> String {
+fn format_change(difference: &Difference) -> String {
     let Difference { first, second, .. } = difference;
     format!("{} → {}", output::cell(first), output::cell(second))
 }

@@ -8,13 +8,13 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
-use aegis_updates_api::journal::{Place, Record, Verified};
+use aegis_updates_api::journal::{JournalCursor, JournalVerification, Record};
 use aegis_updates_api::records::Records;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::format;
 use aegis_updates_core::base::ids::{NodeName, SnapshotId};
 use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::releases::certificate::is_by;
+use aegis_updates_core::releases::certificate::verify_signature;
 use aegis_updates_core::snapshots::statement;
 use aegis_updates_core::state_machine::state::JournalHead;
 use serde::{Deserialize, Serialize};
@@ -23,27 +23,27 @@ use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::term::{data, note};
 use crate::output::{Column, columns};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 /// A summary of an export whose records have been verified.
-pub struct Export {
+pub struct VerifiedExport {
     pub count: u64,
-    pub first: Place,
-    pub last: Place,
+    pub first: JournalCursor,
+    pub last: JournalCursor,
     /// The chain hash of the last record.
     pub chain: Digest,
     /// The number of approvals whose signatures were verified.
-    pub signed: u64,
-    pub snapshots: Vec<Taken>,
+    pub approvals: u64,
+    pub snapshots: Vec<ExportedSnapshot>,
     /// The newest of the `wanted` chain hashes that occurs in the export.
     pub found: Option<Digest>,
 }
 
 /// A completed state snapshot that was found in an export.
-pub struct Taken {
+pub struct ExportedSnapshot {
     pub snapshot: SnapshotId,
     /// The digest of the cluster state.
-    pub records: Digest,
+    pub state_digest: Digest,
     /// The chain hash of the preceding record. Comparing hashes with the cluster's is the only way
     /// to detect a truncated export.
     pub chain: Digest,
@@ -52,16 +52,16 @@ pub struct Taken {
 
 /// The first line of a cluster-state backup. A journal export follows it.
 #[derive(Serialize, Deserialize)]
-pub struct Head {
+pub struct BackupHeader {
     pub backup: Records,
 }
 
-const VERIFIED: &[Column<Verified>] = columns![Verified: "node" node,];
+const VERIFIED: &[Column<JournalVerification>] = columns![JournalVerification: "node" node,];
 
 /// Asks the connected member to verify its own journal, and prints the result.
-pub async fn verify_kept(session: &Session) -> Done {
-    let found: Verified = session.client.get("/journal/verify").await?;
-    let Verified {
+pub async fn verify_on_member(session: &Session) -> CommandResult {
+    let found: JournalVerification = session.client.get("/journal/verify").await?;
+    let JournalVerification {
         node,
         records,
         chain,
@@ -75,7 +75,7 @@ pub async fn verify_kept(session: &Session) -> Done {
             "the journal on {node} is corrupt: {what}\n  help: export the journal from another member, \
              then run `aegis-updates cluster remove {node}` and rejoin the host"
         ),
-        (format, _) => output::fields(format, &found, &found, VERIFIED),
+        (format, _) => output::print_fields(format, &found, &found, VERIFIED),
     }
     Ok(if found.intact {
         Exit::Reached
@@ -88,22 +88,25 @@ pub async fn verify_kept(session: &Session) -> Done {
 ///
 /// The outer error means that the file cannot be read. The inner error describes a failed
 /// verification.
-pub fn check(path: &Path, wanted: &[Digest]) -> Result<Result<Export, String>, Failure> {
-    let mut records = read(path)?;
+pub fn verify_export(
+    path: &Path,
+    wanted: &[Digest],
+) -> Result<Result<VerifiedExport, String>, Failure> {
+    let mut records = read_records(path)?;
     let unreadable = || Failure::usage(format!("{} contains no journal records", path.display()));
     let first = records.next().ok_or_else(unreadable)??;
-    let Some(start) = beginning(path, &first)? else {
+    let Some(start) = initial_chain(path, &first)? else {
         return Ok(Err(format!(
             "record {} was modified, or earlier records are missing",
-            first.place()
+            first.cursor()
         )));
     };
-    let mut export = Export {
+    let mut export = VerifiedExport {
         count: 0,
-        first: first.place(),
-        last: first.place(),
+        first: first.cursor(),
+        last: first.cursor(),
         chain: start,
-        signed: 0,
+        approvals: 0,
         snapshots: Vec::new(),
         found: None,
     };
@@ -122,14 +125,14 @@ pub fn check(path: &Path, wanted: &[Digest]) -> Result<Result<Export, String>, F
 
 /// Returns the chain hash that precedes the first record: the initial hash, or one that a later
 /// `JournalPruned` record names. Returns `None` if neither matches.
-fn beginning(path: &Path, first: &Record) -> Result<Option<Digest>, Failure> {
+fn initial_chain(path: &Path, first: &Record) -> Result<Option<Digest>, Failure> {
     let follows = |chain: &Digest| first.link(chain) == first.chain;
     let none = JournalHead::default().chain;
     if follows(&none) {
         return Ok(Some(none));
     }
-    for record in read(path)? {
-        if let Some(Fact::JournalPruned { chain, .. }) = record?.fact.known()
+    for record in read_records(path)? {
+        if let Some(Fact::JournalPruned { chain, .. }) = record?.fact.to_fact()
             && follows(&chain)
         {
             return Ok(Some(chain));
@@ -138,13 +141,13 @@ fn beginning(path: &Path, first: &Record) -> Result<Option<Digest>, Failure> {
     Ok(None)
 }
 
-fn read(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failure>>, Failure> {
+fn read_records(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failure>>, Failure> {
     let unreadable = |what: String| Failure::usage(format!("{}: {what}", path.display()));
     let file = File::open(path).map_err(|error| unreadable(error.to_string()))?;
     let lines = (1_u64..).zip(BufReader::new(file).lines());
     // Skip the header line of a backup.
-    let is_head = |line: &str| line.starts_with("{\"backup\"");
-    let records = lines.filter(move |(_, line)| !line.as_deref().is_ok_and(is_head));
+    let is_header = |line: &str| line.starts_with("{\"backup\"");
+    let records = lines.filter(move |(_, line)| !line.as_deref().is_ok_and(is_header));
     Ok(records.map(move |(number, line)| {
         let line = line.map_err(|error| unreadable(error.to_string()))?;
         format::check(line.as_bytes()).map_err(|newer| unreadable(newer.to_string()))?;
@@ -155,16 +158,16 @@ fn read(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failure>>, Fa
     }))
 }
 
-impl Export {
+impl VerifiedExport {
     /// Verifies a record's hash and signatures, and adds it to the summary.
     fn add(&mut self, record: &Record) -> Result<(), String> {
         if record.link(&self.chain) != record.chain {
-            let place = record.place();
+            let place = record.cursor();
             return Err(format!(
                 "record {place} was modified, or an earlier record is missing"
             ));
         }
-        match record.fact.known() {
+        match record.fact.to_fact() {
             Some(Fact::PlanApproved {
                 plan,
                 by,
@@ -172,12 +175,12 @@ impl Export {
                 key,
                 signature,
             }) => {
-                if !is_by(key.as_bytes(), statement.as_bytes(), signature.as_bytes()) {
+                if !verify_signature(key.as_bytes(), statement.as_bytes(), signature.as_bytes()) {
                     return Err(format!(
                         "invalid signature from {by} on the approval of {plan}"
                     ));
                 }
-                self.signed += 1;
+                self.approvals += 1;
             }
             Some(Fact::SnapshotCompleted {
                 snapshot,
@@ -189,14 +192,14 @@ impl Export {
             }) => {
                 let statement = statement(&cluster, snapshot, epoch, &digest);
                 let mut all = signatures.iter();
-                if let Some((node, _)) = all.find(|(_, signed)| !signed.is_of(&statement)) {
+                if let Some((node, _)) = all.find(|(_, signed)| !signed.verifies(&statement)) {
                     return Err(format!(
                         "invalid signature from {node} on state snapshot {snapshot}"
                     ));
                 }
-                self.snapshots.push(Taken {
+                self.snapshots.push(ExportedSnapshot {
                     snapshot,
-                    records: digest,
+                    state_digest: digest,
                     chain: self.chain,
                     signers: signatures.into_keys().collect(),
                 });
@@ -204,7 +207,7 @@ impl Export {
             _ => {}
         }
         self.count += 1;
-        (self.last, self.chain) = (record.place(), record.chain);
+        (self.last, self.chain) = (record.cursor(), record.chain);
         Ok(())
     }
 }

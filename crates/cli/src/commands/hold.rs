@@ -2,9 +2,9 @@
 //! during an incident or a holiday.
 
 use aegis_updates_api as api;
-use aegis_updates_api::cluster::{Hold, Holds, LetGo};
+use aegis_updates_api::cluster::{HoldRequest, Holds, ReleaseHoldRequest};
 use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::text::few;
+use aegis_updates_core::base::text::format_names;
 use clap::Subcommand;
 
 use crate::Session;
@@ -42,7 +42,9 @@ pub async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
                 return Err(Failure::usage(what));
             }
             let ttl = lasts.to_string();
-            client.post::<api::Done>("/holds", &Hold { ttl }).await?;
+            client
+                .post::<api::WriteOutcome>("/holds", &HoldRequest { ttl })
+                .await?;
             note!(
                 "rolls are on hold for {lasts}. To end the hold sooner, run `aegis-updates cluster release-hold`"
             );
@@ -54,21 +56,28 @@ pub async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
 
 async fn release(session: &Session, all: bool, of: Option<String>) -> Result<(), Failure> {
     let client = &session.client;
-    let done: api::Done = match &of {
+    let done: api::WriteOutcome = match &of {
         Some(of) => {
             let encoded: String = of.bytes().map(|byte| format!("%{byte:02X}")).collect();
             client.delete(&format!("/holds/{encoded}")).await?
         }
-        None => client.post("/holds/release", &LetGo { all }).await?,
+        None => {
+            client
+                .post("/holds/release", &ReleaseHoldRequest { all })
+                .await?
+        }
     };
     let Holds { holds, .. } = client.get("/holds").await?;
     let others: Vec<&str> = holds.iter().map(|hold| hold.id.as_str()).collect();
     match (done.changed, others.is_empty()) {
         (true, true) => note!("hold released; rolls are allowed again"),
         (false, true) => note!("no hold is active"),
-        (true, false) => note!("hold released; rolls are still held by {}", few(&others)),
+        (true, false) => note!(
+            "hold released; rolls are still held by {}",
+            format_names(&others)
+        ),
         (false, false) => {
-            let (of, others) = (of.unwrap_or_default(), few(&others));
+            let (of, others) = (of.unwrap_or_default(), format_names(&others));
             return Err(Failure::NotConfirmed(format!(
                 "{of} has no hold; rolls are held by {others}"
             )));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aegis_updates_api as api;
 use aegis_updates_api::client::Error;
-use aegis_updates_api::journal::{Journal, Place, PruneJournal, Record};
+use aegis_updates_api::journal::{Journal, JournalCursor, PruneJournal, Record};
 use aegis_updates_api::snapshots::{Snapshot, Snapshots};
 use aegis_updates_api::when::{Moment, wall_ms};
 use aegis_updates_core::base::digest::Digest;
@@ -17,17 +17,17 @@ use clap::{Args, Subcommand};
 use tokio::time::sleep;
 use url::form_urlencoded;
 
-use super::exported::{Taken, check};
+use super::exported::{ExportedSnapshot, verify_export};
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
 use crate::output::{records, term};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 /// The API's maximum page size.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 /// Interval between polls for new records.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -43,7 +43,7 @@ pub enum JournalVerb {
     /// Print new journal records as they are written
     Follow {
         #[command(flatten)]
-        about: About,
+        about: Filter,
     },
     /// Write every record to stdout as JSON lines, oldest first
     Export,
@@ -70,7 +70,7 @@ pub enum JournalVerb {
 #[derive(Debug, Args)]
 pub struct List {
     #[command(flatten)]
-    about: About,
+    about: Filter,
     /// Show records since this time, such as 2h (ago) or 2026-12-19T03:00 (UTC)
     #[arg(long, value_name = "TIME")]
     since: Option<Moment>,
@@ -82,10 +82,10 @@ pub struct List {
     limit: Option<usize>,
     /// Show records before this position, such as 1234.0
     #[arg(long, value_name = "POSITION")]
-    before: Option<Place>,
+    before: Option<JournalCursor>,
     /// Show records after this position, oldest first, with a default limit of 100
     #[arg(long, hide = true, conflicts_with = "before", value_name = "POSITION")]
-    after: Option<Place>,
+    after: Option<JournalCursor>,
     /// Omit per-node steps and leader changes
     #[arg(long, conflicts_with = "all")]
     overview: bool,
@@ -95,7 +95,7 @@ pub struct List {
 }
 
 #[derive(Debug, Default, Args)]
-pub struct About {
+pub struct Filter {
     /// Show only records of this plan
     #[arg(long)]
     plan: Option<PlanId>,
@@ -106,13 +106,13 @@ pub struct About {
     #[arg(long)]
     node: Option<NodeName>,
     /// Show only actions by this person, with this token, or from this node's host
-    #[arg(long, value_name = "NAME", value_parser = named)]
+    #[arg(long, value_name = "NAME", value_parser = parse_actor)]
     by: Option<NodeName>,
 }
 
 /// Parses the value of `--by`. Also accepts the forms that `journal list` prints, such as `host
 /// db1` and `anna@db1`.
-fn named(text: &str) -> Result<NodeName, String> {
+fn parse_actor(text: &str) -> Result<NodeName, String> {
     let name = text.strip_prefix("host ").unwrap_or(text);
     let name = name.split('@').next().unwrap_or(name);
     name.parse()
@@ -121,42 +121,42 @@ fn named(text: &str) -> Result<NodeName, String> {
 
 /// Name-value pairs, used both as query parameters and as flags in the suggested command for the
 /// next page.
-type Words = Vec<(&'static str, String)>;
+type Params = Vec<(&'static str, String)>;
 
-pub async fn run(session: &Session, verbs: Verbs) -> Done {
+pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     let Verbs::Journal(verb) = verbs;
     match verb {
-        JournalVerb::List(asked) => list(session, &asked).await,
+        JournalVerb::List(args) => list(session, &args).await,
         JournalVerb::Follow { about } => follow(session, &about).await,
         JournalVerb::Export => export(session).await,
         JournalVerb::Verify { file: Some(file) } => verify(&file),
-        JournalVerb::Verify { file: None } => super::exported::verify_kept(session).await,
+        JournalVerb::Verify { file: None } => super::exported::verify_on_member(session).await,
         JournalVerb::Prune { file, keep } => prune(session, &file, keep).await,
     }
 }
 
-async fn list(session: &Session, asked: &List) -> Done {
+async fn list(session: &Session, args: &List) -> CommandResult {
     let format = session.globals.output;
-    let is_full = asked.all || asked.after.is_some();
+    let is_full = args.all || args.after.is_some();
     let is_brief = format == Format::Table && !is_full;
-    let (order, more) = match asked.after {
+    let (order, more) = match args.after {
         Some(_) => ("oldest", "more"),
         None => ("newest", "older"),
     };
-    let (words, limit) = (asked.words(), asked.limit());
+    let (params, limit) = (args.params(), args.limit());
     let mut journal = Journal {
         records: Vec::new(),
-        next_cursor: asked.after.or(asked.before),
+        next_cursor: args.after.or(args.before),
         seen: None,
     };
     // A page can be short or empty without being the last one.
     loop {
         let left = limit.saturating_sub(journal.records.len());
-        let mut query = words.clone();
+        let mut query = params.clone();
         query.push(("order", order.to_owned()));
         query.push(("brief", is_brief.to_string()));
-        query.extend(asked.overview.then(|| ("overview", "true".to_owned())));
-        query.push(("limit", left.min(PAGE).to_string()));
+        query.extend(args.overview.then(|| ("overview", "true".to_owned())));
+        query.push(("limit", left.min(PAGE_SIZE).to_string()));
         let page = page(session, query, journal.next_cursor).await?;
         journal.records.extend(page.records);
         (journal.next_cursor, journal.seen) = (page.next_cursor, page.seen);
@@ -167,84 +167,91 @@ async fn list(session: &Session, asked: &List) -> Done {
     match format {
         Format::Table if is_full => records::whole(&journal.records),
         Format::Table => term::data(&records::lines(&journal.records).join("\n")),
-        _ => output::rows(format, &journal, &journal.records, records::PLACES),
+        _ => output::print_rows(format, &journal, &journal.records, records::PLACES),
     }
     if format == Format::Table
         && let Some(next) = journal.next_cursor
     {
-        note!("for {more} records, run `{}`", asked.again(&words, next));
+        note!(
+            "for {more} records, run `{}`",
+            args.next_page_command(&params, next)
+        );
     }
     Ok(Exit::Reached)
 }
 
-async fn page(session: &Session, words: Words, after: Option<Place>) -> Result<Journal, Error> {
+async fn page(
+    session: &Session,
+    params: Params,
+    after: Option<JournalCursor>,
+) -> Result<Journal, Error> {
     let mut query = form_urlencoded::Serializer::new(String::new());
-    query.extend_pairs(words);
+    query.extend_pairs(params);
     if let Some(after) = after {
         query.append_pair("cursor", &after.to_string());
     }
     let path = format!("/journal?{}", query.finish());
-    session.client.ask(&path).await
+    session.client.get_plain(&path).await
 }
 
 /// Returns the position of the journal's current end.
-pub(crate) async fn newest(session: &Session) -> Result<Option<Place>, Error> {
+pub(crate) async fn newest(session: &Session) -> Result<Option<JournalCursor>, Error> {
     let newest = [("order", "newest"), ("limit", "1")];
     let newest = newest.map(|(name, value)| (name, value.to_owned()));
     Ok(page(session, newest.into(), None).await?.seen)
 }
 
-pub(crate) async fn follow_family(session: &Session, family: Family) -> Done {
-    let about = About {
+pub(crate) async fn follow_family(session: &Session, family: Family) -> CommandResult {
+    let about = Filter {
         family: Some(family),
-        ..About::default()
+        ..Filter::default()
     };
     follow(session, &about).await
 }
 
 /// Prints new records until interrupted or until stdout is closed. Transient errors, such as an
 /// unreachable member, are retried indefinitely.
-async fn follow(session: &Session, about: &About) -> Done {
+async fn follow(session: &Session, about: &Filter) -> CommandResult {
     let mut seen = newest(session).await?;
     let format = session.globals.output;
-    let mut words = about.words();
-    words.push(("brief", (format == Format::Table).to_string()));
-    let mut is_lost = false;
+    let mut params = about.params();
+    params.push(("brief", (format == Format::Table).to_string()));
+    let mut is_retrying = false;
     loop {
-        match page(session, words.clone(), seen).await {
+        match page(session, params.clone(), seen).await {
             Ok(journal) => {
                 for record in &journal.records {
-                    if let Err(error) = term::written(&told(format, record)) {
-                        return unwritten(&error);
+                    if let Err(error) = term::written(&format_record(format, record)) {
+                        return handle_write_error(&error);
                     }
                 }
-                (is_lost, seen) = (false, journal.seen);
+                (is_retrying, seen) = (false, journal.seen);
                 if journal.next_cursor.is_some() {
                     continue;
                 }
             }
-            Err(error) if may_pass(&error) => {
-                if !is_lost {
+            Err(error) if is_transient(&error) => {
+                if !is_retrying {
                     note!("{error}; retrying");
                 }
-                is_lost = true;
+                is_retrying = true;
             }
             Err(error) => return Err(error.into()),
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn told(format: Format, record: &Record) -> String {
+fn format_record(format: Format, record: &Record) -> String {
     match format {
         Format::Table => records::line(record),
-        Format::Name => record.place().to_string(),
+        Format::Name => record.cursor().to_string(),
         Format::Json | Format::Yaml => json(record),
     }
 }
 
 /// Returns whether a request may succeed if it is retried.
-pub(crate) fn may_pass(error: &Error) -> bool {
+pub(crate) fn is_transient(error: &Error) -> bool {
     match error {
         Error::Unreachable { .. } => true,
         Error::Refused(refused) => matches!(refused.status, 429 | 503),
@@ -252,14 +259,14 @@ pub(crate) fn may_pass(error: &Error) -> bool {
     }
 }
 
-pub(crate) async fn export(session: &Session) -> Done {
+pub(crate) async fn export(session: &Session) -> CommandResult {
     let (mut after, mut count) = (None, 0);
     loop {
-        let words = vec![("limit", PAGE.to_string())];
-        let journal = page(session, words, after).await?;
+        let params = vec![("limit", PAGE_SIZE.to_string())];
+        let journal = page(session, params, after).await?;
         for record in &journal.records {
             if let Err(error) = term::written(&record.export_line()) {
-                return unwritten(&error);
+                return handle_write_error(&error);
             }
         }
         count += journal.records.len();
@@ -280,7 +287,7 @@ fn json(record: &Record) -> String {
 /// Handles a write error on stdout. A closed pipe counts as success, because a reader may stop at
 /// any line. Any other error, such as a full disk, fails the command so that a truncated export is
 /// not taken as complete.
-fn unwritten(error: &io::Error) -> Done {
+fn handle_write_error(error: &io::Error) -> CommandResult {
     match error.kind() {
         ErrorKind::BrokenPipe => Ok(Exit::Reached),
         _ => Err(Failure::usage(format!(
@@ -289,15 +296,15 @@ fn unwritten(error: &io::Error) -> Done {
     }
 }
 
-fn verify(path: &Path) -> Done {
-    let export = match check(path, &[])? {
+fn verify(path: &Path) -> CommandResult {
+    let export = match verify_export(path, &[])? {
         Ok(export) => export,
         Err(what) => {
             note!("{what}");
             return Ok(Exit::Refused);
         }
     };
-    for Taken {
+    for ExportedSnapshot {
         snapshot,
         chain,
         signers,
@@ -320,10 +327,10 @@ fn verify(path: &Path) -> Done {
         "records missing from the end are not detected; run `aegis-updates journal verify` to \
          compare with the chain of a member's newest record"
     );
-    if export.signed > 0 {
+    if export.approvals > 0 {
         term::data(&format!(
             "verified {} approvals, each signed by the key that it names",
-            export.signed
+            export.approvals
         ));
     }
     Ok(Exit::Reached)
@@ -331,7 +338,7 @@ fn verify(path: &Path) -> Done {
 
 /// Prunes the journal up to the newest state snapshot that is both in the export and at least
 /// `keep` older than the latest snapshot.
-async fn prune(session: &Session, path: &Path, keep: Millis) -> Done {
+async fn prune(session: &Session, path: &Path, keep: Millis) -> CommandResult {
     let known: Snapshots = session.client.get("/snapshots").await?;
     let ended = |one: &Snapshot| one.ended_at.as_deref().and_then(wall_ms);
     let newest = known.snapshots.iter().filter_map(ended).max();
@@ -343,7 +350,7 @@ async fn prune(session: &Session, path: &Path, keep: Millis) -> Done {
         note!("nothing to prune: no state snapshot is at least {keep} older than the newest one");
         return Ok(Exit::Reached);
     }
-    let export = match check(path, &chains)? {
+    let export = match verify_export(path, &chains)? {
         Ok(export) => export,
         Err(what) => {
             note!("nothing was pruned because the export failed verification: {what}");
@@ -358,7 +365,7 @@ async fn prune(session: &Session, path: &Path, keep: Millis) -> Done {
         return Ok(Exit::Refused);
     };
     let body = PruneJournal { chain };
-    let api::Done { changed } = session.client.post("/journal/prune", &body).await?;
+    let api::WriteOutcome { changed } = session.client.post("/journal/prune", &body).await?;
     if changed {
         note!(
             "pruned the journal; keep {}, because the members no longer have the pruned records",
@@ -370,8 +377,8 @@ async fn prune(session: &Session, path: &Path, keep: Millis) -> Done {
     Ok(Exit::Reached)
 }
 
-impl About {
-    fn words(&self) -> Words {
+impl Filter {
+    fn params(&self) -> Params {
         let plan = self.plan.map(|plan| ("plan", plan.to_string()));
         let node = self.node.as_ref().map(|node| ("node", node.to_string()));
         let by = self.by.as_ref().map(|name| ("by", name.to_string()));
@@ -384,25 +391,25 @@ impl List {
     /// Returns `--limit` or its default. The default is larger with `--since`, because the user
     /// expects every record from that time on.
     fn limit(&self) -> usize {
-        let usual = match self.since {
-            Some(_) => PAGE,
+        let default_limit = match self.since {
+            Some(_) => PAGE_SIZE,
             None if self.after.is_some() => 100,
             None => 30,
         };
-        self.limit.unwrap_or(usual)
+        self.limit.unwrap_or(default_limit)
     }
 
-    fn words(&self) -> Words {
+    fn params(&self) -> Params {
         let since = self.since.map(|moment| ("since", moment.to_string()));
         let until = self.until.map(|moment| ("until", moment.to_string()));
-        let mut words = self.about.words();
-        words.extend([since, until].into_iter().flatten());
-        words
+        let mut params = self.about.params();
+        params.extend([since, until].into_iter().flatten());
+        params
     }
 
     /// Returns the command that lists the next page.
-    fn again(&self, words: &Words, next: Place) -> String {
-        let flags = words
+    fn next_page_command(&self, params: &Params, next: JournalCursor) -> String {
+        let flags = params
             .iter()
             .map(|(name, value)| format!(" --{name} {value}"));
         let all = if self.all { " --all" } else { "" };

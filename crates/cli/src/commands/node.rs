@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use aegis_updates_api as api;
-use aegis_updates_api::Nothing;
+use aegis_updates_api::EmptyBody;
 use aegis_updates_api::cluster::Cluster;
-use aegis_updates_api::nodes::{DatabaseLog, LabelNode, Node, Nodes, ReleaseSlot, ShownNode};
+use aegis_updates_api::nodes::{DatabaseLog, LabelNode, Node, NodeResponse, Nodes, ReleaseSlot};
 use aegis_updates_api::plan::{Direction, PlanStatus};
-use aegis_updates_api::plans::{PlanWritten, Written};
+use aegis_updates_api::plans::{PlanRef, PlanWriteResponse};
 use clap::Subcommand;
 
 use super::drain::{DrainArgs, drain, undrain};
@@ -16,7 +16,7 @@ use crate::args::{DEFAULT_CONFIG, Format};
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
 use crate::output::{Column, columns, confirm, size};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -136,18 +136,18 @@ const NODES: &[Column<Node>] = columns![Node:
     "REACHABLE" reachable, "IN PROGRESS" in_hand, "STEP" step, "ADDRESS" address,
 ];
 
-pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> Done {
+pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
     let (client, format) = (&session.client, session.globals.output);
     match verb {
         NodeVerb::List => {
-            let answer: Nodes = client.get("/nodes").await?;
-            output::rows(format, &answer, &answer.nodes, NODES);
-            output::note_age(answer.stale_ms);
+            let response: Nodes = client.get("/nodes").await?;
+            output::print_rows(format, &response, &response.nodes, NODES);
+            output::warn_if_stale(response.stale_ms);
         }
         NodeVerb::Show { node } => {
-            let answer: ShownNode = client.get(&format!("/nodes/{node}")).await?;
-            output::fields(format, &answer, &answer.node, NODE);
-            output::note_age(answer.stale_ms);
+            let response: NodeResponse = client.get(&format!("/nodes/{node}")).await?;
+            output::print_fields(format, &response, &response.node, NODE);
+            output::warn_if_stale(response.stale_ms);
         }
         NodeVerb::Label { node, labels } => label(session, node, &labels).await?,
         NodeVerb::Logs { node, lines } => logs(session, &node, lines).await?,
@@ -158,17 +158,21 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> Done {
         NodeVerb::Arm { nodes } => {
             for node in nodes {
                 let path = format!("/nodes/{node}/arm");
-                client.post::<api::Done>(&path, &Nothing {}).await?;
+                client
+                    .post::<api::WriteOutcome>(&path, &EmptyBody {})
+                    .await?;
                 note!("armed {node}; plans can now act on it");
             }
         }
         NodeVerb::Accept { node } => {
             let path = format!("/nodes/{node}/clear");
-            client.post::<api::Done>(&path, &Nothing {}).await?;
-            let answer: ShownNode = client.get(&format!("/nodes/{node}")).await?;
+            client
+                .post::<api::WriteOutcome>(&path, &EmptyBody {})
+                .await?;
+            let response: NodeResponse = client.get(&format!("/nodes/{node}")).await?;
             let Node {
                 digest, installed, ..
-            } = answer.node;
+            } = response.node;
             if installed == digest {
                 note!("accepted the binary that is running on {node}")
             } else {
@@ -179,40 +183,44 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> Done {
             }
         }
         NodeVerb::Leave { .. } => {
-            let what = "`aegis-updates node leave` must be run on the host itself";
-            return Err(Failure::usage(what));
+            let message = "`aegis-updates node leave` must be run on the host itself";
+            return Err(Failure::usage(message));
         }
         NodeVerb::ReleaseSlot { node, host_is_off } => {
             if session.globals.reason.is_none() {
                 return Err(Failure::usage("releasing a slot requires `--reason TEXT`"));
             }
-            let what = format!(
+            let message = format!(
                 "Releasing the slot allows another node to be taken down while {node} is unreachable."
             );
-            confirm::by_name(session, &what).await?;
+            confirm::by_name(session, &message).await?;
             let path = format!("/nodes/{node}/release-slot");
             let body = ReleaseSlot { host_is_off };
-            client.post::<api::Done>(&path, &body).await?;
+            client.post::<api::WriteOutcome>(&path, &body).await?;
             note!("released the slot of {node}");
         }
     }
     Ok(Exit::Reached)
 }
 
-async fn label(session: &Session, node: Option<String>, words: &[String]) -> Result<(), Failure> {
+async fn label(
+    session: &Session,
+    node: Option<String>,
+    label_args: &[String],
+) -> Result<(), Failure> {
     const LABELS: &[Column<Node>] = columns![Node: "NODE" node, "LABELS" labels,];
     let mut body = LabelNode::default();
-    for word in words {
-        let wrong = |why| Failure::usage(format!("invalid label `{word}`: {why}"));
+    for word in label_args {
+        let invalid = |why| Failure::usage(format!("invalid label `{word}`: {why}"));
         match (word.strip_suffix('-'), word.contains('=')) {
             (Some(key), _) => {
                 let malformed =
-                    |_| wrong("to remove a label, give only its key and a dash, such as `role-`");
+                    |_| invalid("to remove a label, give only its key and a dash, such as `role-`");
                 body.remove.push(key.parse().map_err(malformed)?);
             }
-            (None, true) => body.set.push(word.parse().map_err(wrong)?),
+            (None, true) => body.set.push(word.parse().map_err(invalid)?),
             (None, false) => {
-                return Err(wrong(
+                return Err(invalid(
                     "expected one node followed by KEY=VALUE labels, such as `role=replica`",
                 ));
             }
@@ -220,25 +228,30 @@ async fn label(session: &Session, node: Option<String>, words: &[String]) -> Res
     }
     let (client, format) = (&session.client, session.globals.output);
     let Some(node) = node else {
-        let answer: Nodes = client.get("/nodes").await?;
-        output::rows(format, &answer, &answer.nodes, LABELS);
+        let response: Nodes = client.get("/nodes").await?;
+        output::print_rows(format, &response, &response.nodes, LABELS);
         return Ok(());
     };
-    if !words.is_empty() {
+    if !label_args.is_empty() {
         let path = format!("/nodes/{node}/labels");
-        let api::Done { changed } = client.post(&path, &body).await?;
+        let api::WriteOutcome { changed } = client.post(&path, &body).await?;
         if !changed {
             note!("no change: the labels are already as requested");
         }
     }
-    let answer: ShownNode = client.get(&format!("/nodes/{node}")).await?;
-    output::rows(format, &answer, std::slice::from_ref(&answer.node), LABELS);
+    let response: NodeResponse = client.get(&format!("/nodes/{node}")).await?;
+    output::print_rows(
+        format,
+        &response,
+        std::slice::from_ref(&response.node),
+        LABELS,
+    );
     Ok(())
 }
 
 async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure> {
     let path = format!("/nodes/{node}/logs?limit={lines}");
-    let log: DatabaseLog = session.client.ask(&path).await?;
+    let log: DatabaseLog = session.client.get_plain(&path).await?;
     match session.globals.output {
         Format::Table | Format::Name => {
             // The log can contain text from clients, so replace characters that could control the
@@ -246,18 +259,18 @@ async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure
             let plain = |line: &String| line.replace(|c: char| c.is_control() && c != '\t', " ");
             log.lines.iter().for_each(|line| output::line(&plain(line)));
         }
-        format => output::document(format, &log),
+        format => output::print_document(format, &log),
     }
     Ok(())
 }
 
 /// Retries a node, resumes its plan if it is paused, and follows the plan.
-async fn retry(session: &Session, node: &str, named: Option<String>) -> Done {
-    let id = plan::meant(session, named).await?;
+async fn retry(session: &Session, node: &str, plan_id: Option<String>) -> CommandResult {
+    let id = plan::resolve_id(session, plan_id).await?;
     let path = format!("/plans/{id}/nodes/{node}/retry");
-    let answer: PlanWritten = session.client.post(&path, &Nothing {}).await?;
-    match answer.plan {
-        Written::Whole(plan) if plan.status == PlanStatus::Paused => {
+    let response: PlanWriteResponse = session.client.post(&path, &EmptyBody {}).await?;
+    match response.plan {
+        PlanRef::Whole(plan) if plan.status == PlanStatus::Paused => {
             plan::resume(session, &id, Some(Direction::Forward), false).await
         }
         _ => watch::watch(session, &id, PlanStatus::Completed).await,
@@ -266,22 +279,22 @@ async fn retry(session: &Session, node: &str, named: Option<String>) -> Done {
 
 /// Skips a node. Asks for confirmation if the node is in progress, because a skipped node is no
 /// longer rolled back automatically if it fails.
-async fn skip(session: &Session, node: &str, named: Option<String>) -> Done {
+async fn skip(session: &Session, node: &str, plan_id: Option<String>) -> CommandResult {
     let Cluster { live_plans, .. } = session.client.get("/cluster").await?;
-    if named.is_none() && live_plans.is_empty() {
+    if plan_id.is_none() && live_plans.is_empty() {
         return Err(Failure::NotConfirmed(format!(
             "no plan is active, so there is no need to skip {node}"
         )));
     }
-    let id = plan::meant(session, named).await?;
-    let known: ShownNode = session.client.get(&format!("/nodes/{node}")).await?;
+    let id = plan::resolve_id(session, plan_id).await?;
+    let known: NodeResponse = session.client.get(&format!("/nodes/{node}")).await?;
     if known.node.in_hand && known.node.reachable {
         let question = format!(
             "{node} is in progress and out of service. If you skip it, it stays on the release that it runs now, even if it is \
              unhealthy. To roll it back instead, run `aegis-updates rollback {id}`. Skip it anyway?"
         );
-        confirm::agree(session, &question)?;
+        confirm::yes_no(session, &question)?;
     }
     let path = format!("nodes/{node}/skip");
-    plan::act(session, &id, &path, &Nothing {}).await
+    plan::post_action(session, &id, &path, &EmptyBody {}).await
 }

@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_api::Nothing;
+use aegis_updates_api::EmptyBody;
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{Direction, NodeStatus, Plan, PlanNode, PlanStatus};
-use aegis_updates_api::plans::{Execute, PlanWritten, Plans, Resume, ShownPlan, Written};
+use aegis_updates_api::plans::{Execute, PlanRef, PlanResponse, PlanWriteResponse, Plans, Resume};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
 use clap::{Args, Subcommand};
@@ -21,7 +21,7 @@ use crate::exit::{Exit, Failure};
 use crate::options::data_policy;
 use crate::options::data_policy::DataArgs;
 use crate::output::{Column, columns, confirm};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -209,7 +209,7 @@ pub struct ExecuteArgs {
 
 /// For a plan with more nodes than this, the table omits healthy nodes that are pending, staged or
 /// updated.
-const NODES_SHOWN: usize = 30;
+const MAX_LISTED_NODES: usize = 30;
 const PLANS: &[Column<Plan>] = columns![Plan:
     "PLAN" id, "KIND" kind, "VERSION" version, "STATUS" status, "CREATED" created_at, "BY" creator,
 ];
@@ -225,29 +225,29 @@ const PLAN_NODES: &[Column<PlanNode>] = columns![PlanNode:
     "IN PROGRESS" in_hand, "FAILURE" class, "DETAIL" detail,
 ];
 
-pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> Done {
+pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
     match verb {
         PlanVerb::Create { release, dry_run } => {
-            let body = release.asked(session).await?;
+            let body = release.into_request(session).await?;
             if dry_run {
                 return preview(session, &body, false).await;
             }
-            let answer = session.client.post("/plan", &body).await?;
-            print_written(session, &answer);
+            let response = session.client.post("/plan", &body).await?;
+            print_write_response(session, &response);
             Ok(Exit::Reached)
         }
         PlanVerb::Preview {
             release,
             rehearse: true,
             ..
-        } => data_policy::rehearse(session, release.asked(session).await?).await,
+        } => data_policy::rehearse(session, release.into_request(session).await?).await,
         PlanVerb::Preview {
             release, simulate, ..
-        } => preview(session, &release.asked(session).await?, simulate).await,
+        } => preview(session, &release.into_request(session).await?, simulate).await,
         PlanVerb::List { status, limit } => list(session, status, limit).await,
         PlanVerb::Show { plan } => {
-            let answer: ShownPlan = session.client.get(&format!("/plans/{plan}")).await?;
-            print_shown(session, &answer);
+            let response: PlanResponse = session.client.get(&format!("/plans/{plan}")).await?;
+            print_response(session, &response);
             Ok(Exit::Reached)
         }
         PlanVerb::Approve { plan, key } => approval::approve(session, &plan, &key).await,
@@ -255,7 +255,13 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> Done {
         PlanVerb::Watch { plan } => watch::watch(session, &plan, PlanStatus::Completed).await,
         PlanVerb::Explain { plan } => status::explain(session, Some(plan)).await,
         PlanVerb::Pause { plan } => {
-            act(session, &meant(session, plan).await?, "pause", &Nothing {}).await
+            post_action(
+                session,
+                &resolve_id(session, plan).await?,
+                "pause",
+                &EmptyBody {},
+            )
+            .await
         }
         PlanVerb::Edit(args) => edit::edit(session, *args).await,
         PlanVerb::Diff { plan, other } => match other {
@@ -266,7 +272,7 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> Done {
             plan,
             gate,
             withdraw,
-        } => pass(session, &plan, &gate, withdraw).await,
+        } => override_check(session, &plan, &gate, withdraw).await,
         PlanVerb::Resume {
             plan,
             forward,
@@ -275,44 +281,55 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> Done {
         } => {
             let forward = forward.then_some(Direction::Forward);
             let direction = forward.or(rollback.then_some(Direction::Rollback));
-            resume(session, &meant(session, plan).await?, direction, detach).await
+            resume(
+                session,
+                &resolve_id(session, plan).await?,
+                direction,
+                detach,
+            )
+            .await
         }
         PlanVerb::Cancel { plan, detach } => {
-            let plan = meant(session, plan).await?;
-            confirm::agree(session, &format!("Cancel plan {plan}?"))?;
+            let plan = resolve_id(session, plan).await?;
+            confirm::yes_no(session, &format!("Cancel plan {plan}?"))?;
             if detach {
-                return act(session, &plan, "cancel", &Nothing {}).await;
+                return post_action(session, &plan, "cancel", &EmptyBody {}).await;
             }
             let path = format!("/plans/{plan}/cancel");
-            watch::act(session, &path, &Nothing {}, |_| PlanStatus::Cancelled).await
+            watch::post_and_watch(session, &path, &EmptyBody {}, |_| PlanStatus::Cancelled).await
         }
         PlanVerb::Continue { plan, data } => {
-            roll::go_on(session, &meant(session, plan).await?, data).await
+            roll::continue_plan(session, &resolve_id(session, plan).await?, data).await
         }
         PlanVerb::Supersede { plan, release } => roll::supersede(session, plan, *release).await,
         PlanVerb::Rollback { plan, data } => rollback::rollback(session, Some(plan), data).await,
     }
 }
 
-async fn execute(session: &Session, args: ExecuteArgs) -> Done {
+async fn execute(session: &Session, args: ExecuteArgs) -> CommandResult {
     let body = Execute {
         plan_id: args.plan,
         revision: args.revision,
         basis: args.basis,
     };
-    let answer = session.client.post("/execute", &body).await?;
+    let response = session.client.post("/execute", &body).await?;
     if args.watch {
         return watch::watch(session, &body.plan_id, PlanStatus::Completed).await;
     }
-    print_written(session, &answer);
+    print_write_response(session, &response);
     Ok(Exit::Reached)
 }
 
 /// Runs `plan override`: overrides a safety check, or withdraws the override.
-async fn pass(session: &Session, plan: &str, gate: &str, withdraw: bool) -> Done {
+async fn override_check(
+    session: &Session,
+    plan: &str,
+    gate: &str,
+    withdraw: bool,
+) -> CommandResult {
     if withdraw {
         let path = format!("/plans/{plan}/overrides/{gate}");
-        session.client.delete::<PlanWritten>(&path).await?;
+        session.client.delete::<PlanWriteResponse>(&path).await?;
         return status::status(session).await;
     }
     if session.globals.reason.is_none() {
@@ -320,24 +337,24 @@ async fn pass(session: &Session, plan: &str, gate: &str, withdraw: bool) -> Done
             "overriding a check requires `--reason TEXT`",
         ));
     }
-    act(session, plan, &format!("overrides/{gate}"), &Nothing {}).await
+    post_action(session, plan, &format!("overrides/{gate}"), &EmptyBody {}).await
 }
 
 /// Prints a plan and its nodes as tables, or `response` as JSON or YAML.
-pub fn print(session: &Session, whole: &impl Serialize, plan: &Plan) {
+pub fn print(session: &Session, response: &impl Serialize, plan: &Plan) {
     let format = session.globals.output;
-    output::fields(format, whole, plan, PLAN);
+    output::print_fields(format, response, plan, PLAN);
     if format == Format::Table && !plan.nodes.is_empty() {
         output::line("");
-        let is_calm = |node: &PlanNode| {
-            let rests = matches!(
+        let is_omitted = |node: &PlanNode| {
+            let is_idle = matches!(
                 node.status,
                 NodeStatus::Pending | NodeStatus::Staged | NodeStatus::Updated
             );
-            plan.nodes.len() > NODES_SHOWN && rests && node.healthy == Some(true)
+            plan.nodes.len() > MAX_LISTED_NODES && is_idle && node.healthy == Some(true)
         };
-        let (calm, others): (Vec<_>, Vec<_>) = plan.nodes.iter().cloned().partition(is_calm);
-        output::rows(format, whole, &others, PLAN_NODES);
+        let (omitted, others): (Vec<_>, Vec<_>) = plan.nodes.iter().cloned().partition(is_omitted);
+        output::print_rows(format, response, &others, PLAN_NODES);
         let was_staging = |node: &PlanNode| node.status == NodeStatus::Staging;
         if plan.ended_at.is_some() && plan.nodes.iter().any(was_staging) {
             output::line(" The plan has ended. Nodes that were still staging were not changed.");
@@ -345,30 +362,30 @@ pub fn print(session: &Session, whole: &impl Serialize, plan: &Plan) {
         data_policy::notes(plan)
             .iter()
             .for_each(|line| output::line(line));
-        if !calm.is_empty() {
-            let done = calm
+        if !omitted.is_empty() {
+            let done = omitted
                 .iter()
                 .filter(|node| node.status == NodeStatus::Updated)
                 .count();
             output::line(&format!(
                 " The other nodes are healthy: {done} updated, {} not updated. Use `-o json` to list them all.",
-                calm.len() - done
+                omitted.len() - done
             ));
         }
     }
 }
 
-pub fn print_shown(session: &Session, answer: &ShownPlan) {
-    print(session, answer, &answer.plan);
-    output::note_age(answer.stale_ms);
+pub fn print_response(session: &Session, response: &PlanResponse) {
+    print(session, response, &response.plan);
+    output::warn_if_stale(response.stale_ms);
 }
 
 /// Prints the response to a write, which contains either the whole plan or only its ID.
-pub fn print_written(session: &Session, answer: &PlanWritten) {
+pub fn print_write_response(session: &Session, response: &PlanWriteResponse) {
     const ID: &[Column<PlanId>] = &[("plan", |id| output::cell(id))];
-    match &answer.plan {
-        Written::Whole(plan) => print(session, answer, plan),
-        Written::Named { id } => output::fields(session.globals.output, answer, id, ID),
+    match &response.plan {
+        PlanRef::Whole(plan) => print(session, response, plan),
+        PlanRef::Named { id } => output::print_fields(session.globals.output, response, id, ID),
     }
 }
 
@@ -377,53 +394,58 @@ pub async fn resume(
     plan: &str,
     direction: Option<Direction>,
     detach: bool,
-) -> Done {
+) -> CommandResult {
     let body = Resume { direction };
     if detach {
-        return act(session, plan, "resume", &body).await;
+        return post_action(session, plan, "resume", &body).await;
     }
     let path = format!("/plans/{plan}/resume");
-    let asked = |answer: &PlanWritten| match &answer.plan {
-        Written::Whole(plan) if plan.status == PlanStatus::RollingBack => PlanStatus::RolledBack,
+    let expected = |response: &PlanWriteResponse| match &response.plan {
+        PlanRef::Whole(plan) if plan.status == PlanStatus::RollingBack => PlanStatus::RolledBack,
         _ => PlanStatus::Completed,
     };
-    watch::act(session, &path, &body, asked).await
+    watch::post_and_watch(session, &path, &body, expected).await
 }
 
 /// Posts to `/plans/{plan}/{action}` and prints the result without following the plan.
-pub async fn act(session: &Session, plan: &str, verb: &str, body: &impl Serialize) -> Done {
+pub async fn post_action(
+    session: &Session,
+    plan: &str,
+    verb: &str,
+    body: &impl Serialize,
+) -> CommandResult {
     let path = format!("/plans/{plan}/{verb}");
-    afterwards(session, &session.client.post(&path, body).await?).await
+    print_outcome(session, &session.client.post(&path, body).await?).await
 }
 
 /// Prints the result of a change to a plan: the cluster's status for table output, and the plan for
 /// other formats.
-pub async fn afterwards(session: &Session, answer: &PlanWritten) -> Done {
+pub async fn print_outcome(session: &Session, response: &PlanWriteResponse) -> CommandResult {
     if session.globals.output == Format::Table {
         return status::status(session).await;
     }
-    print_written(session, answer);
+    print_write_response(session, response);
     Ok(Exit::Reached)
 }
 
-async fn list(session: &Session, status: Option<String>, limit: Option<usize>) -> Done {
+async fn list(session: &Session, status: Option<String>, limit: Option<usize>) -> CommandResult {
     let mut query = url::form_urlencoded::Serializer::new(String::new());
     query.append_pair("limit", &limit.unwrap_or(100).to_string());
     if let Some(status) = status {
         query.append_pair("status", &status);
     }
     let path = format!("/plans?{}", query.finish());
-    let answer: Plans = session.client.get(&path).await?;
-    output::rows(session.globals.output, &answer, &answer.plans, PLANS);
-    output::note_age(answer.stale_ms);
+    let response: Plans = session.client.get(&path).await?;
+    output::print_rows(session.globals.output, &response, &response.plans, PLANS);
+    output::warn_if_stale(response.stale_ms);
     Ok(Exit::Reached)
 }
 
 /// Returns the given plan ID. Defaults to the active plan, or else the newest, and fails if several
 /// plans are active.
-pub async fn meant(session: &Session, named: Option<String>) -> Result<String, Failure> {
-    if let Some(named) = named {
-        return Ok(named);
+pub async fn resolve_id(session: &Session, plan_id: Option<String>) -> Result<String, Failure> {
+    if let Some(plan_id) = plan_id {
+        return Ok(plan_id);
     }
     let cluster: Cluster = session.client.get("/cluster").await?;
     if let [_, _, ..] = cluster.live_plans[..] {
@@ -442,9 +464,9 @@ pub async fn meant(session: &Session, named: Option<String>) -> Result<String, F
 /// Returns the first active plan, or else the newest. Returns `None` if no plan exists.
 pub async fn current(session: &Session, cluster: &Cluster) -> Result<Option<Plan>, Failure> {
     if let Some(live) = cluster.live_plans.first() {
-        let answer: ShownPlan = session.client.get(&format!("/plans/{live}")).await?;
-        return Ok(Some(answer.plan));
+        let response: PlanResponse = session.client.get(&format!("/plans/{live}")).await?;
+        return Ok(Some(response.plan));
     }
-    let answer: Plans = session.client.get("/plans?limit=1").await?;
-    Ok(answer.plans.into_iter().next())
+    let response: Plans = session.client.get("/plans?limit=1").await?;
+    Ok(response.plans.into_iter().next())
 }

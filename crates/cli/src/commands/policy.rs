@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_api as api;
-use aegis_updates_api::policies::{ActivationPolicy, Evaluate, ShownPolicy};
+use aegis_updates_api::policies::{ActivationPolicy, Evaluate, PolicyResponse};
 use aegis_updates_api::releases::{Activation, ActivationDecision, Releases};
-use aegis_updates_core::journal::words::scheduled;
+use aegis_updates_core::journal::words::describe_schedule;
 use clap::Subcommand;
 
 use super::status::wrapped;
@@ -14,9 +14,9 @@ use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
 use crate::output::{Column, columns};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
-const ACTIVATION: &str = "/policies/activation/cluster";
+const ACTIVATION_PATH: &str = "/policies/activation/cluster";
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -54,31 +54,32 @@ pub enum PolicyVerb {
     },
 }
 
-const POLICY: &[Column<ShownPolicy>] = columns![ShownPolicy:
-    "automatic rolls" activation as when, "trusted repository" repository as signed, "required approvals" approvals,
+const POLICY: &[Column<PolicyResponse>] = columns![PolicyResponse:
+    "automatic rolls" activation as format_schedule, "trusted repository" repository as format_repository, "required approvals" approvals,
     "allowed URLs" url_allow,
 ];
 
-pub async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> Done {
+pub async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> CommandResult {
     let (client, format) = (&session.client, session.globals.output);
     match verb {
         PolicyVerb::Get => {
-            let answer: ShownPolicy = client.get(ACTIVATION).await?;
-            output::fields(format, &answer, &answer, POLICY);
-            output::note_age(answer.stale_ms);
+            let response: PolicyResponse = client.get(ACTIVATION_PATH).await?;
+            output::print_fields(format, &response, &response, POLICY);
+            output::warn_if_stale(response.stale_ms);
         }
         PolicyVerb::Set { window, cohort } => set(session, &window, cohort).await?,
         PolicyVerb::Evaluate { version } => {
             let body = Evaluate { version };
-            let answer: Activation = client.preview("/policies/evaluate", &body).await?;
+            let response: Activation = client.preview("/policies/evaluate", &body).await?;
             match format {
-                Format::Table => {
-                    output::line(&format!("rolled automatically: {}", by_itself(&answer)))
-                }
-                Format::Name => output::line(&output::cell(&answer.decision)),
-                format => output::document(format, &answer),
+                Format::Table => output::line(&format!(
+                    "rolled automatically: {}",
+                    format_activation(&response)
+                )),
+                Format::Name => output::line(&output::cell(&response.decision)),
+                format => output::print_document(format, &response),
             }
-            if answer.decision != ActivationDecision::Allow {
+            if response.decision != ActivationDecision::Allow {
                 return Ok(Exit::Refused);
             }
         }
@@ -102,22 +103,24 @@ async fn set(session: &Session, window: &str, cohort: Vec<String>) -> Result<(),
             note!("warning: no release is signed for cohort {cohort:?} yet");
         }
     }
-    client.put::<api::Done>(ACTIVATION, &body).await?;
-    note!("{}", when(&body));
+    client
+        .put::<api::WriteOutcome>(ACTIVATION_PATH, &body)
+        .await?;
+    note!("{}", format_schedule(&body));
     Ok(())
 }
 
-fn when(policy: &ActivationPolicy) -> String {
-    scheduled(policy.window.as_ref(), &policy.cohorts)
+fn format_schedule(policy: &ActivationPolicy) -> String {
+    describe_schedule(policy.window.as_ref(), &policy.cohorts)
 }
 
-fn signed(repository: &Option<String>) -> String {
-    let nobody = || "none (signatures are not required)".to_owned();
-    repository.clone().unwrap_or_else(nobody)
+fn format_repository(repository: &Option<String>) -> String {
+    let no_repository = || "none (signatures are not required)".to_owned();
+    repository.clone().unwrap_or_else(no_repository)
 }
 
 /// Formats whether a release would be rolled automatically, followed by a list of the reasons.
-pub fn by_itself(activation: &Activation) -> String {
+pub fn format_activation(activation: &Activation) -> String {
     let word = match activation.decision {
         ActivationDecision::Allow => "now",
         ActivationDecision::Defer => "later",

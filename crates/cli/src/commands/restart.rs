@@ -1,23 +1,23 @@
 //! The `restart` command: a rolling restart of the databases on their current release, for example
 //! to apply changed settings.
 
-use aegis_updates_api::again::given;
+use aegis_updates_api::again::strategy_json;
 use aegis_updates_api::plans::{CreatePlan, Preview};
-use aegis_updates_core::base::duration::told;
-use aegis_updates_core::base::text::few;
+use aegis_updates_core::base::duration::format_duration;
+use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
 
-use super::roll::{carry_out, pace, problems, with_cautions};
-use crate::options::chosen::Chosen;
+use super::roll::{blocking_reasons, describe_pace, run_plan, with_warnings};
+use crate::options::chosen::NodeSelector;
 use crate::options::data_policy::DataArgs;
 use crate::options::strategy::StrategyArgs;
-use crate::{Done, Session};
+use crate::{CommandResult, Session};
 
 #[derive(Debug, Args)]
 pub struct RestartArgs {
     #[command(flatten)]
-    chosen: Chosen,
+    chosen: NodeSelector,
     #[command(flatten)]
     strategy: StrategyArgs,
     #[command(flatten)]
@@ -27,24 +27,29 @@ pub struct RestartArgs {
     detach: bool,
 }
 
-pub async fn restart(session: &Session, args: RestartArgs) -> Done {
+pub async fn restart(session: &Session, args: RestartArgs) -> CommandResult {
     let body = CreatePlan {
-        strategy: Some(given(&args.strategy)),
-        ..args.data.apply_to(args.chosen.plan(Kind::Restart))
+        strategy: Some(strategy_json(&args.strategy)),
+        ..args.data.apply_to(args.chosen.into_request(Kind::Restart))
     };
-    carry_out(session, body, args.detach, previewed).await
+    run_plan(session, body, args.detach, describe_preview).await
 }
 
 /// Describes the restart for the confirmation prompt, or returns the reasons that it cannot start.
-pub fn previewed(preview: &Preview) -> Result<String, String> {
-    let red = problems(preview);
-    if !red.is_empty() {
-        let why = red.join("\n  ");
+pub fn describe_preview(preview: &Preview) -> Result<String, String> {
+    let blockers = blocking_reasons(preview);
+    if !blockers.is_empty() {
+        let why = blockers.join("\n  ");
         return Err(format!("the databases cannot be restarted now\n  {why}"));
     }
     let nodes = preview.waves.iter().flatten();
     let names: Vec<&str> = nodes.map(|node| node.node.as_str()).collect();
-    let (names, how, takes) = (few(&names), pace(preview), told(preview.takes_ms));
-    let way = format!("Restart with the current settings, {how}: {names}; takes about {takes}");
-    Ok(with_cautions(way, &preview.cautions))
+    let (names, how, takes) = (
+        format_names(&names),
+        describe_pace(preview),
+        format_duration(preview.takes_ms),
+    );
+    let description =
+        format!("Restart with the current settings, {how}: {names}; takes about {takes}");
+    Ok(with_warnings(description, &preview.cautions))
 }

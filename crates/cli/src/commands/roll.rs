@@ -6,16 +6,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use aegis_updates_api::Nothing;
-use aegis_updates_api::again::given;
+use aegis_updates_api::EmptyBody;
+use aegis_updates_api::again::strategy_json;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::plan::PlanStatus;
-use aegis_updates_api::plans::{CreatePlan, Execute, PlanWritten, Preview, ShownPlan, Written};
+use aegis_updates_api::plans::{
+    CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Preview,
+};
 use aegis_updates_api::summary::{Summary, Verdict};
-use aegis_updates_core::base::duration::told;
+use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::base::text::few;
+use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::plans::gates::Gate;
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::plans::version;
@@ -27,12 +29,12 @@ use super::status::{WIDTH, wrapped};
 use super::{approval, plan, sent, watch};
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
-use crate::options::chosen::Chosen;
+use crate::options::chosen::NodeSelector;
 use crate::options::data_policy::DataArgs;
 use crate::options::strategy::ReleaseStrategyArgs;
 use crate::output::confirm;
 use crate::output::term::note;
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -94,7 +96,7 @@ pub struct Release {
     #[arg(long, conflicts_with = "back_up_data")]
     irreversible: bool,
     #[command(flatten)]
-    chosen: Chosen,
+    chosen: NodeSelector,
     #[command(flatten)]
     strategy: ReleaseStrategyArgs,
     #[command(flatten)]
@@ -115,11 +117,15 @@ pub struct RollArgs {
 
 impl Release {
     /// Converts the arguments to a plan request. Uploads the release first if `--file` was given.
-    pub(crate) async fn asked(self, session: &Session) -> Result<CreatePlan, Failure> {
+    pub(crate) async fn into_request(self, session: &Session) -> Result<CreatePlan, Failure> {
         let (url, sha256, archive_sha256) = match self.file {
             Some(file) => {
-                let sent = sent::sent(session, file, &self.version).await?;
-                (Some(sent.url), Some(sent.program), sent.archive)
+                let sent = sent::upload_file(session, file, &self.version).await?;
+                (
+                    Some(sent.url),
+                    Some(sent.binary_sha256),
+                    sent.archive_sha256,
+                )
             }
             None => (self.url, self.sha256, None),
         };
@@ -130,13 +136,13 @@ impl Release {
             archive_sha256,
             back_up_data: self.back_up_data,
             irreversible: self.irreversible,
-            strategy: Some(given(&self.strategy)),
-            ..self.data.apply_to(self.chosen.plan(Kind::Update))
+            strategy: Some(strategy_json(&self.strategy)),
+            ..self.data.apply_to(self.chosen.into_request(Kind::Update))
         })
     }
 }
 
-pub(crate) async fn run(session: &Session, verbs: Verbs) -> Done {
+pub(crate) async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     match verbs {
         Verbs::Roll(args) => roll(session, *args).await,
         Verbs::Restart(args) => restart(session, *args).await,
@@ -144,32 +150,36 @@ pub(crate) async fn run(session: &Session, verbs: Verbs) -> Done {
     }
 }
 
-async fn roll(session: &Session, args: RollArgs) -> Done {
-    let body = args.release.asked(session).await?;
+async fn roll(session: &Session, args: RollArgs) -> CommandResult {
+    let body = args.release.into_request(session).await?;
     if args.instead {
-        make_way(session, None, &body).await?;
+        cancel_active_plan(session, None, &body).await?;
     }
     update(session, body, args.detach).await
 }
 
 /// Runs `scope cutover`, which is equivalent to `roll --scope`.
-pub(crate) async fn of_scope(session: &Session, scope: NodeName, mut args: RollArgs) -> Done {
+pub(crate) async fn roll_scope(
+    session: &Session,
+    scope: NodeName,
+    mut args: RollArgs,
+) -> CommandResult {
     args.release.chosen.scope = Some(scope);
     roll(session, args).await
 }
 
 /// Runs `plan supersede`: cancels a plan and rolls another release. The new plan inherits the nodes
 /// and options that the arguments do not override.
-pub(crate) async fn supersede(session: &Session, id: PlanId, release: Release) -> Done {
-    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
-    let body = release.asked(session).await?.in_place_of(&plan);
+pub(crate) async fn supersede(session: &Session, id: PlanId, release: Release) -> CommandResult {
+    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let body = release.into_request(session).await?.superseding(&plan);
     if plan.status == PlanStatus::Pending {
         check_successor(session, id, &body, false).await?;
-        confirm::agree(session, &format!("Cancel {id}, which has not started?"))?;
+        confirm::yes_no(session, &format!("Cancel {id}, which has not started?"))?;
         let path = format!("/plans/{id}/cancel");
-        let _: PlanWritten = session.client.post(&path, &Nothing {}).await?;
+        let _: PlanWriteResponse = session.client.post(&path, &EmptyBody {}).await?;
     } else {
-        make_way(session, Some(id), &body).await?;
+        cancel_active_plan(session, Some(id), &body).await?;
     }
     update(session, body, false).await
 }
@@ -180,13 +190,13 @@ async fn check_successor(
     session: &Session,
     id: PlanId,
     body: &CreatePlan,
-    is_live: bool,
+    is_active: bool,
 ) -> Result<(), Failure> {
     let mut preview: Preview = session.client.preview("/plans/preview", body).await?;
     preview
         .refused
-        .take_if(|refused| is_live && refused.code == "plan_live");
-    match problems(&preview).first() {
+        .take_if(|refused| is_active && refused.code == "plan_live");
+    match blocking_reasons(&preview).first() {
         Some(problem) => Err(Failure::NotConfirmed(format!(
             "{id} was not cancelled, because the new plan cannot start\n  {problem}"
         ))),
@@ -196,50 +206,50 @@ async fn check_successor(
 
 /// Runs `plan continue`: repeats an ended update with the same release and options. Nodes that
 /// already run the release are not restarted.
-pub(crate) async fn go_on(session: &Session, id: &str, data: DataArgs) -> Done {
-    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+pub(crate) async fn continue_plan(session: &Session, id: &str, data: DataArgs) -> CommandResult {
+    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
     if plan.kind != Kind::Update || plan.ended_at.is_none() {
         return Err(Failure::usage(format!(
             "cannot continue {id}: it is not an update that has ended. To resume a paused plan, run `aegis-updates plan resume {id}`"
         )));
     }
-    update(session, data.apply_to(CreatePlan::again(plan)), false).await
+    update(session, data.apply_to(CreatePlan::continuing(plan)), false).await
 }
 
-async fn update(session: &Session, body: CreatePlan, detach: bool) -> Done {
+async fn update(session: &Session, body: CreatePlan, detach: bool) -> CommandResult {
     let version = body.version.clone().unwrap_or_default();
     let version = version.trim_start_matches(['v', 'V']);
-    carry_out(session, body, detach, |preview| previewed(preview, version)).await
+    run_plan(session, body, detach, |preview| previewed(preview, version)).await
 }
 
 /// Cancels the active plan so that `body` can replace it, and waits until every node in progress is
 /// finished or reverted.
-async fn make_way(
+async fn cancel_active_plan(
     session: &Session,
-    named: Option<PlanId>,
+    plan_id: Option<PlanId>,
     body: &CreatePlan,
 ) -> Result<(), Failure> {
     let summary: Summary = session.client.get("/summary").await?;
     let Some(running) = summary.progress else {
         return Ok(());
     };
-    if named.is_none() && !summary.beside.is_empty() {
-        let what = "`--instead` is ambiguous because several plans are active. Cancel one with `aegis-updates plan cancel PLAN`, then roll without `--instead`";
-        return Err(Failure::usage(what));
+    if plan_id.is_none() && !summary.beside.is_empty() {
+        let message = "`--instead` is ambiguous because several plans are active. Cancel one with `aegis-updates plan cancel PLAN`, then roll without `--instead`";
+        return Err(Failure::usage(message));
     }
-    let id = named.unwrap_or(running.plan);
+    let id = plan_id.unwrap_or(running.plan);
     check_successor(session, id, body, true).await?;
     if summary.verdict == Verdict::Maintenance {
-        let what = format!(
+        let message = format!(
             "a node is drained for maintenance ({}). When the work is finished, run `aegis-updates node undrain NODE`",
             summary.headline
         );
-        return Err(Failure::NotConfirmed(what));
+        return Err(Failure::NotConfirmed(message));
     }
-    confirm::agree(session, &format!("Cancel {id} ({})?", summary.headline))?;
+    confirm::yes_no(session, &format!("Cancel {id} ({})?", summary.headline))?;
     let path = format!("/plans/{id}/cancel");
     // Discard the cancelled plan's exit code. The command's result is that of the new plan.
-    watch::act(session, &path, &Nothing {}, |_| PlanStatus::Cancelled)
+    watch::post_and_watch(session, &path, &EmptyBody {}, |_| PlanStatus::Cancelled)
         .await
         .map(drop)
 }
@@ -248,19 +258,19 @@ async fn make_way(
 ///
 /// `describe_preview` returns the text to confirm, or the reasons that the plan cannot start. No
 /// plan is created if it returns an error or the user declines.
-pub(crate) async fn carry_out(
+pub(crate) async fn run_plan(
     session: &Session,
     body: CreatePlan,
     detach: bool,
-    previewed: impl Fn(&Preview) -> Result<String, String>,
-) -> Done {
+    describe_preview: impl Fn(&Preview) -> Result<String, String>,
+) -> CommandResult {
     let preview: Preview = session.client.preview("/plans/preview", &body).await?;
-    let way = previewed(&preview).map_err(Failure::NotConfirmed)?;
-    note!("{way}");
-    if is_done(&preview) {
+    let description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
+    note!("{description}");
+    if is_up_to_date(&preview) {
         return Ok(Exit::Reached);
     }
-    confirm::agree(session, "Continue?")?;
+    confirm::yes_no(session, "Continue?")?;
     let Some(id) = create_and_execute(session, body, &preview, detach).await? else {
         return Ok(Exit::NeedsOperator);
     };
@@ -268,8 +278,8 @@ pub(crate) async fn carry_out(
         note!("started plan {id}. To follow it, run `aegis-updates watch {id}`");
         // For machine-readable output, fetch the plan again to print its state after the start.
         if session.globals.output != Format::Table {
-            let shown: ShownPlan = session.client.get(&format!("/plans/{id}")).await?;
-            plan::print_shown(session, &shown);
+            let shown: PlanResponse = session.client.get(&format!("/plans/{id}")).await?;
+            plan::print_response(session, &shown);
         }
         return Ok(Exit::Reached);
     }
@@ -288,22 +298,22 @@ pub(crate) async fn create_and_execute(
     // Pin the previewed digests, because the files on the web server may have changed since.
     body.sha256 = preview.sha256.map(|sha256| sha256.to_string());
     body.archive_sha256 = preview.archive_sha256.map(|sha256| sha256.to_string());
-    let created: PlanWritten = session.client.post("/plan", &body).await?;
+    let created: PlanWriteResponse = session.client.post("/plan", &body).await?;
     let id = created.plan.id().to_string();
     let execute = Execute {
         plan_id: id.clone(),
         revision: match &created.plan {
-            Written::Whole(plan) => Some(plan.revision),
-            Written::Named { .. } => None,
+            PlanRef::Whole(plan) => Some(plan.revision),
+            PlanRef::Named { .. } => None,
         },
         basis: preview.basis,
     };
-    let begun = begin(session, &execute, detach).await;
-    match &begun {
+    let started = execute_when_approved(session, &execute, detach).await;
+    match &started {
         Ok(false) => return Ok(None),
         // Another operator edited the plan. Leave it pending, because cancelling would discard that
         // work.
-        Err(Failure::Client(Error::Refused(refused))) if refused.is_outdated() => {
+        Err(Failure::Client(Error::Refused(refused))) if refused.is_revision_mismatch() => {
             note!(
                 "{id} was not started because it was edited in the meantime. To review the changes, run `aegis-updates plan diff {id}`"
             );
@@ -312,9 +322,12 @@ pub(crate) async fn create_and_execute(
         }
         _ => {}
     }
-    if let Err(failure) = begun {
+    if let Err(failure) = started {
         let path = format!("/plans/{id}/cancel");
-        let cancelled = session.client.post::<PlanWritten>(&path, &Nothing {}).await;
+        let cancelled = session
+            .client
+            .post::<PlanWriteResponse>(&path, &EmptyBody {})
+            .await;
         if cancelled.is_err() {
             note!(
                 "plan {id} was created but not started. To discard it, run `aegis-updates plan cancel {id}`"
@@ -326,7 +339,7 @@ pub(crate) async fn create_and_execute(
 }
 
 /// Returns whether every selected node already runs the release.
-fn is_done(preview: &Preview) -> bool {
+fn is_up_to_date(preview: &Preview) -> bool {
     let mut nodes = preview.waves.iter().flatten();
     nodes.all(|node| node.already_there)
 }
@@ -334,15 +347,18 @@ fn is_done(preview: &Preview) -> bool {
 /// Describes the roll to version `to` for the confirmation prompt, or returns the reasons that it
 /// cannot start.
 pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
-    let red = problems(preview);
-    if !red.is_empty() {
-        return Err(format!("{to} cannot be rolled now\n  {}", red.join("\n  ")));
+    let blockers = blocking_reasons(preview);
+    if !blockers.is_empty() {
+        return Err(format!(
+            "{to} cannot be rolled now\n  {}",
+            blockers.join("\n  ")
+        ));
     }
     let mut nodes = preview.waves.iter().flatten();
     let is_other = |node: &&PreviewNode| {
         node.running
             .as_deref()
-            .is_some_and(|runs| !version::same(runs, to))
+            .is_some_and(|runs| !version::is_same(runs, to))
     };
     if let Some(other) = nodes.find(|node| node.already_there && is_other(node)) {
         let (node, runs) = (&other.node, other.running.as_deref().unwrap_or_default());
@@ -350,30 +366,30 @@ pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
             "this binary is not version {to}: {node} already runs it and reports version {runs}"
         ));
     }
-    if is_done(preview) {
+    if is_up_to_date(preview) {
         return Ok(format!(
             "nothing to do: all selected nodes already run {to}"
         ));
     }
-    let takes = told(preview.takes_ms);
-    let way = format!("Roll {}; takes about {takes}", way(preview, to));
-    Ok(with_cautions(way, &preview.cautions))
+    let takes = format_duration(preview.takes_ms);
+    let description = format!("Roll {}; takes about {takes}", description(preview, to));
+    Ok(with_warnings(description, &preview.cautions))
 }
 
 /// Formats the old and new versions, the release's size, and the nodes in update order.
-fn way(preview: &Preview, to: &str) -> String {
+fn description(preview: &Preview, to: &str) -> String {
     let nodes: Vec<_> = preview.waves.iter().flatten().collect();
-    let (there, moved): (Vec<&PreviewNode>, Vec<_>) =
+    let (up_to_date, to_update): (Vec<&PreviewNode>, Vec<_>) =
         nodes.iter().partition(|node| node.already_there);
-    let running: BTreeSet<_> = moved
+    let running: BTreeSet<_> = to_update
         .iter()
         .filter_map(|node| node.running.as_deref())
         .collect();
     let running = running.into_iter().collect::<Vec<_>>().join(" and ");
-    let names: Vec<&str> = moved.iter().map(|node| node.node.as_str()).collect();
-    let bytes = moved.iter().find_map(|node| node.artifact_bytes);
+    let names: Vec<&str> = to_update.iter().map(|node| node.node.as_str()).collect();
+    let bytes = to_update.iter().find_map(|node| node.artifact_bytes);
     let size = bytes.map_or_else(String::new, |_| format!(" ({})", output::size(&bytes)));
-    let there = match there.len() {
+    let up_to_date = match up_to_date.len() {
         0 => String::new(),
         count => format!("; {count} of {} nodes already up to date", nodes.len()),
     };
@@ -382,13 +398,13 @@ fn way(preview: &Preview, to: &str) -> String {
     } else {
         format!("{running} → ")
     };
-    let nodes = few(&names);
-    let how = pace(preview);
-    format!("{from}{to}{size}, {how}: {nodes}{there}")
+    let nodes = format_names(&names);
+    let how = describe_pace(preview);
+    format!("{from}{to}{size}, {how}: {nodes}{up_to_date}")
 }
 
 /// Describes how many nodes are updated at a time.
-pub(crate) fn pace(preview: &Preview) -> String {
+pub(crate) fn describe_pace(preview: &Preview) -> String {
     match preview.waves.as_slice() {
         [wave] if wave.len() > 1 => "all at once".to_owned(),
         [first, ..] if first.len() > 1 => format!("in {} waves", preview.waves.len()),
@@ -397,7 +413,7 @@ pub(crate) fn pace(preview: &Preview) -> String {
 }
 
 /// Returns every reason that the previewed plan cannot start now, with remedies.
-pub(crate) fn problems(preview: &Preview) -> Vec<String> {
+pub(crate) fn blocking_reasons(preview: &Preview) -> Vec<String> {
     let mut found = Vec::new();
     // The safety checks do not run for a rejected plan, so there is nothing else to report.
     if let Some(refused) = &preview.refused {
@@ -410,7 +426,10 @@ pub(crate) fn problems(preview: &Preview) -> Vec<String> {
         }
     }
     for (error, nodes) in &unfetched {
-        found.push(format!("{} cannot fetch the release: {error}", few(nodes)));
+        found.push(format!(
+            "{} cannot fetch the release: {error}",
+            format_names(nodes)
+        ));
     }
     if !found.is_empty() {
         found.push(
@@ -431,11 +450,15 @@ pub(crate) fn problems(preview: &Preview) -> Vec<String> {
 
 /// Starts a plan, first waiting for approvals if it needs them. Returns `false` if the command
 /// stopped waiting and the plan is still pending.
-async fn begin(session: &Session, body: &Execute, detach: bool) -> Result<bool, Failure> {
+async fn execute_when_approved(
+    session: &Session,
+    body: &Execute,
+    detach: bool,
+) -> Result<bool, Failure> {
     loop {
         match execute(session, body).await {
             Err(Failure::Client(Error::Refused(refused))) if refused.is_not_approved() => {
-                if !approval::awaited(session, &body.plan_id, &refused, detach).await? {
+                if !approval::wait_for_approval(session, &body.plan_id, &refused, detach).await? {
                     return Ok(false);
                 }
             }
@@ -451,13 +474,13 @@ async fn execute(session: &Session, body: &Execute) -> Result<(), Failure> {
     let key = key.map(|key| format!("{key}-execute"));
     let client = &session.client;
     client
-        .post_keyed::<PlanWritten>("/execute", body, key)
+        .post_keyed::<PlanWriteResponse>("/execute", body, key)
         .await?;
     Ok(())
 }
 
 /// Prepends a wrapped `warning:` line to `text` for each warning.
-pub(crate) fn with_cautions(text: String, cautions: &[String]) -> String {
+pub(crate) fn with_warnings(text: String, cautions: &[String]) -> String {
     let caution = |caution: &String| {
         let lines = wrapped(&format!("warning: {caution}"), WIDTH, "    ");
         lines.join("\n") + "\n"

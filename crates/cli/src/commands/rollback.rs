@@ -3,29 +3,29 @@
 
 use std::time::Duration;
 
-use aegis_updates_api::Nothing;
+use aegis_updates_api::EmptyBody;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::plan::PlanStatus;
-use aegis_updates_api::plans::{PlanWritten, Restorable, RollBack, ShownPlan, Written};
+use aegis_updates_api::plans::{PlanRef, PlanResponse, PlanWriteResponse, Restorable, RollBack};
 use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
-use aegis_updates_core::base::duration::told;
+use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::text::few;
+use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::decision::waiting::{Wait, WaitKind};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use super::roll::with_cautions;
+use super::roll::with_warnings;
 use super::watch;
 use crate::exit::{Exit, Failure};
 use crate::options::data_policy::DataArgs;
 use crate::output::confirm;
 use crate::output::term::note;
-use crate::{Done, Session};
+use crate::{CommandResult, Session};
 
 /// How long to keep retrying the rollback request while a host is still working on its node.
-const BUSY_MAX: Duration = Duration::from_secs(300);
-const AGAIN: Duration = Duration::from_secs(1);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct RollbackArgs {
@@ -42,7 +42,7 @@ pub struct RollbackArgs {
     data: DataArgs,
 }
 
-pub(crate) async fn run(session: &Session, args: RollbackArgs) -> Done {
+pub(crate) async fn run(session: &Session, args: RollbackArgs) -> CommandResult {
     if args.restore {
         restore(session, args.plan).await
     } else {
@@ -52,17 +52,21 @@ pub(crate) async fn run(session: &Session, args: RollbackArgs) -> Done {
 
 /// Rolls back the given plan, or the newest update. If the newest update is already being rolled
 /// back, follows that rollback instead.
-pub(crate) async fn rollback(session: &Session, named: Option<String>, data: DataArgs) -> Done {
+pub(crate) async fn rollback(
+    session: &Session,
+    plan_id: Option<String>,
+    data: DataArgs,
+) -> CommandResult {
     let summary: Summary = session.client.get("/summary").await?;
-    let is_meant = |update: &&NewestUpdate| {
-        let named = named.as_ref();
-        named.is_none_or(|named| *named == update.plan.to_string())
+    let is_selected = |update: &&NewestUpdate| {
+        let plan_id = plan_id.as_ref();
+        plan_id.is_none_or(|plan_id| *plan_id == update.plan.to_string())
     };
-    let meant = summary.newest_update.as_ref().filter(is_meant);
-    one_is_meant(&summary, meant.filter(|_| named.is_none()))?;
-    let id = match (meant, named.as_ref()) {
+    let selected = summary.newest_update.as_ref().filter(is_selected);
+    check_unambiguous(&summary, selected.filter(|_| plan_id.is_none()))?;
+    let id = match (selected, plan_id.as_ref()) {
         (None, Some(id)) => {
-            let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+            let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
             if let Some(left) = plan.takes_back {
                 let what = format!(
                     "{id} is itself the rollback of {left}. To update again, run `aegis-updates roll VERSION`"
@@ -72,7 +76,7 @@ pub(crate) async fn rollback(session: &Session, named: Option<String>, data: Dat
             let what = plan.version.as_ref();
             let what =
                 what.map_or_else(String::new, |version| format!(" (the update to {version})"));
-            confirm::agree(session, &format!("Roll back plan {id}{what}?"))?;
+            confirm::yes_no(session, &format!("Roll back plan {id}{what}?"))?;
             id.clone()
         }
         (None, None) => {
@@ -84,80 +88,84 @@ pub(crate) async fn rollback(session: &Session, named: Option<String>, data: Dat
         (Some(update), _) if update.past_no_return => update.plan.to_string(),
         (Some(update), _) => {
             let question = way_back(&summary, update);
-            if let Some(taking) = summary.way_back() {
+            if let Some(rollback_plan) = summary.rollback_plan() {
                 note!("{question}");
                 if summary
                     .progress
-                    .is_none_or(|progress| progress.plan != taking)
+                    .is_none_or(|progress| progress.plan != rollback_plan)
                 {
                     return Ok(Exit::Reached);
                 }
-                return watch::watch(session, &taking.to_string(), PlanStatus::RolledBack).await;
+                return watch::watch(session, &rollback_plan.to_string(), PlanStatus::RolledBack)
+                    .await;
             }
-            confirm::agree(session, &question)?;
+            confirm::yes_no(session, &question)?;
             update.plan.to_string()
         }
     };
-    go_back(session, &id, &data.rollback()).await
+    request_rollback(session, &id, &data.rollback()).await
 }
 
 /// Runs `rollback --restore`. An update that is still active is cancelled first.
-async fn restore(session: &Session, named: Option<String>) -> Done {
+async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
     let summary: Summary = session.client.get("/summary").await?;
-    let newest = summary.newest_update.as_ref().filter(|_| named.is_none());
-    one_is_meant(&summary, newest)?;
-    let id = named.or(newest.map(|update| update.plan.to_string()));
+    let newest = summary.newest_update.as_ref().filter(|_| plan_id.is_none());
+    check_unambiguous(&summary, newest)?;
+    let id = plan_id.or(newest.map(|update| update.plan.to_string()));
     let id =
         id.ok_or_else(|| Failure::usage("nothing to roll back: no update has changed a node yet"))?;
     let path = format!("/plans/{id}/restore");
     let Restorable { backups } = session.client.get(&path).await?;
-    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
     let nodes: Vec<&str> = backups.keys().map(NodeName::as_str).collect();
-    let (version, began) = (
+    let (version, started_at) = (
         plan.version.unwrap_or_default(),
         plan.executed_at.unwrap_or_default(),
     );
     let question = format!(
         "Roll back {version} on {} and restore the database backups taken for {id}?",
-        few(&nodes)
+        format_names(&nodes)
     );
     let mut cautions = vec![format!(
-        "all writes to these nodes since the backups will be lost; {id} started at {began}"
+        "all writes to these nodes since the backups will be lost; {id} started at {started_at}"
     )];
-    let is_live = plan.ended_at.is_none();
-    if is_live {
+    let is_active = plan.ended_at.is_none();
+    if is_active {
         cautions.push(format!(
             "{id} will be cancelled first; any node that it updates until then will also be restored"
         ));
     }
-    confirm::agree(session, &with_cautions(question, &cautions))?;
-    if is_live {
+    confirm::yes_no(session, &with_warnings(question, &cautions))?;
+    if is_active {
         let cancel = format!("/plans/{id}/cancel");
-        let cancelled: PlanWritten = session.client.post(&cancel, &Nothing {}).await?;
-        if !matches!(cancelled.plan, Written::Whole(plan) if plan.ended_at.is_some()) {
+        let cancelled: PlanWriteResponse = session.client.post(&cancel, &EmptyBody {}).await?;
+        if !matches!(cancelled.plan, PlanRef::Whole(plan) if plan.ended_at.is_some()) {
             watch::watch(session, &id, PlanStatus::Cancelled).await?;
         }
     }
-    watch::act(session, &path, &Nothing {}, |_| PlanStatus::RolledBack).await
+    watch::post_and_watch(session, &path, &EmptyBody {}, |_| PlanStatus::RolledBack).await
 }
 
 /// Requests the rollback and follows it. Retries for up to `BUSY_TIMEOUT` while the cluster is not
 /// ready.
-async fn go_back(session: &Session, id: &str, body: &RollBack) -> Done {
+async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> CommandResult {
     let path = format!("/plans/{id}/rollback");
-    let until = Instant::now() + BUSY_MAX;
-    let (mut told, mut again) = (String::new(), false);
-    let was_live = is_live(session, id).await;
+    let until = Instant::now() + BUSY_TIMEOUT;
+    let (mut last_reason, mut retried) = (String::new(), false);
+    let was_active = is_active(session, id).await;
     loop {
         // If the plan has ended, the response contains a new plan that performs the rollback.
         let back = |_: &_| PlanStatus::RolledBack;
-        let done = watch::act(session, &path, body, back).await;
+        let done = watch::post_and_watch(session, &path, body, back).await;
         // The rollback of an active plan omits nodes that were skipped. A second request, after the
         // plan has ended, includes them.
-        if matches!(done, Ok(Exit::PlanFailed)) && was_live && !again && is_left(session, id).await
+        if matches!(done, Ok(Exit::PlanFailed))
+            && was_active
+            && !retried
+            && has_remaining_nodes(session, id).await
         {
             note!("some nodes still run the new release; rolling them back now");
-            again = true;
+            retried = true;
             continue;
         }
         let why = match &done {
@@ -169,17 +177,17 @@ async fn go_back(session: &Session, id: &str, body: &RollBack) -> Done {
         if Instant::now() >= until {
             return done;
         }
-        if why != told {
+        if why != last_reason {
             note!("waiting to start the rollback: {why}");
-            told = why;
+            last_reason = why;
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Fails if a plan other than the newest update or its rollback is active, because it is then
 /// unclear which plan to roll back.
-fn one_is_meant(summary: &Summary, update: Option<&NewestUpdate>) -> Result<(), Failure> {
+fn check_unambiguous(summary: &Summary, update: Option<&NewestUpdate>) -> Result<(), Failure> {
     let Some(update) = update else {
         return Ok(());
     };
@@ -198,13 +206,13 @@ fn one_is_meant(summary: &Summary, update: Option<&NewestUpdate>) -> Result<(), 
 }
 
 /// Returns whether the plan has not ended yet. Returns `true` if the plan cannot be read.
-async fn is_live(session: &Session, id: &str) -> bool {
-    let shown: Result<ShownPlan, _> = session.client.get(&format!("/plans/{id}")).await;
+async fn is_active(session: &Session, id: &str) -> bool {
+    let shown: Result<PlanResponse, _> = session.client.get(&format!("/plans/{id}")).await;
     !shown.is_ok_and(|shown| shown.plan.ended_at.is_some())
 }
 
 /// Returns whether `id` is the newest update and a node still runs its release.
-async fn is_left(session: &Session, id: &str) -> bool {
+async fn has_remaining_nodes(session: &Session, id: &str) -> bool {
     let summary: Result<Summary, _> = session.client.get("/summary").await;
     let update = summary.ok().and_then(|summary| summary.newest_update);
     update.is_some_and(|update| update.plan.to_string() == id && !update.back.is_empty())
@@ -214,14 +222,14 @@ async fn is_left(session: &Session, id: &str) -> bool {
 /// running or has finished, returns a message that reports this instead.
 pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     let (to, from) = (&update.to, &update.from);
-    let at_work = summary.progress.map(|progress| progress.plan);
-    match summary.way_back() {
-        Some(taking) if at_work == Some(taking) => {
-            return format!("{to} is already being rolled back by {taking}");
+    let running_plan = summary.progress.map(|progress| progress.plan);
+    match summary.rollback_plan() {
+        Some(rollback_plan) if running_plan == Some(rollback_plan) => {
+            return format!("{to} is already being rolled back by {rollback_plan}");
         }
-        Some(taking) => {
+        Some(rollback_plan) => {
             return format!(
-                "{to} was already rolled back by {taking}.\nTo roll back an earlier update, find it with `aegis-updates plan list`\nand run `aegis-updates rollback PLAN`"
+                "{to} was already rolled back by {rollback_plan}.\nTo roll back an earlier update, find it with `aegis-updates plan list`\nand run `aegis-updates rollback PLAN`"
             );
         }
         None => {}
@@ -230,16 +238,16 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
         return format!("No node runs {to} yet. Roll back {}?", update.plan);
     }
     let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
-    let (nodes, takes) = (few(&nodes), told(update.back_takes_ms));
+    let (nodes, takes) = (format_names(&nodes), format_duration(update.back_takes_ms));
     // Warn only about problems on individual nodes. The rollback itself is the remedy for
     // cluster-wide ones.
     let is_of_node = |wait: &Wait| {
         let mut nodes = summary.nodes.iter();
         nodes.any(|node| wait.subject.as_deref() == Some(node.node.as_str()))
     };
-    let pressing = summary.waits.iter();
-    let pressing = pressing.filter(|wait| wait.kind == WaitKind::NeedsPerson && is_of_node(wait));
-    let mut cautions: Vec<String> = pressing.map(|wait| wait.detail.clone()).collect();
+    let urgent = summary.waits.iter();
+    let urgent = urgent.filter(|wait| wait.kind == WaitKind::NeedsPerson && is_of_node(wait));
+    let mut cautions: Vec<String> = urgent.map(|wait| wait.detail.clone()).collect();
     if !update.gives_up_writes_on.is_empty() {
         let nodes: Vec<&str> = update
             .gives_up_writes_on
@@ -248,7 +256,7 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
             .collect();
         cautions.push(format!(
             "{to} changed the data format, so writes to {} since the update will be discarded",
-            few(&nodes)
+            format_names(&nodes)
         ));
     }
     if let Some(why) = &update.back_to_revoked {
@@ -263,11 +271,11 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
         .filter(|node| node.version.as_ref() == Some(to) && !update.back.contains(&node.node));
     let stay: Vec<&str> = stay.map(|node| node.node.as_str()).collect();
     if !stay.is_empty() && !nodes.is_empty() {
-        let stay = few(&stay);
+        let stay = format_names(&stay);
         cautions.push(format!(
             "{stay} will stay on {to}, which was installed by a different update"
         ));
     }
     let question = format!("Roll back {nodes} from {to} to {from} (takes about {takes})?");
-    with_cautions(question, &cautions)
+    with_warnings(question, &cautions)
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_api as api;
-use aegis_updates_api::plans::ShownPlan;
-use aegis_updates_api::scopes::{KeepScope, Partitions, Scope, Scopes, ShownScope};
+use aegis_updates_api::plans::PlanResponse;
+use aegis_updates_api::scopes::{Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes};
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::scopes::RollbackPreference;
 use aegis_updates_core::state_machine::standing::{Residency, Transition};
@@ -18,7 +18,7 @@ use crate::exit::{Exit, Failure};
 use crate::options::data_policy::DataArgs;
 use crate::output::term::note;
 use crate::output::{Column, columns, records};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -96,31 +96,31 @@ pub enum ScopeVerb {
 }
 
 const SCOPES: &[Column<Scope>] = columns![Scope:
-    "SCOPE" name, "NODES" nodes, "VERSIONS" versions, "STATE" transition as doing, "APPROVERS" approvers,
+    "SCOPE" name, "NODES" nodes, "VERSIONS" versions, "STATE" transition as format_transition, "APPROVERS" approvers,
     "ROLLBACK" rollback,
 ];
 const SCOPE: &[Column<Scope>] = columns![Scope:
     "scope" name, "nodes" nodes, "approvers" approvers, "rollback" rollback, "versions" versions,
-    "plan" plan, "target release" residency as spread, "state" transition as doing,
+    "plan" plan, "target release" residency as format_residency, "state" transition as format_transition,
     "failure" failure, "hard fork" partition_required,
 ];
 
-pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
+pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> CommandResult {
     let client = &session.client;
     match verb {
         ScopeVerb::List => {
-            let answer: Scopes = client.get("/scopes").await?;
-            output::rows(session.globals.output, &answer, &answer.scopes, SCOPES);
-            output::note_age(answer.stale_ms);
+            let response: Scopes = client.get("/scopes").await?;
+            output::print_rows(session.globals.output, &response, &response.scopes, SCOPES);
+            output::warn_if_stale(response.stale_ms);
         }
         ScopeVerb::Show { name } => {
-            let ShownScope { scope, stale_ms } = client.get(&format!("/scopes/{name}")).await?;
-            output::fields(session.globals.output, &scope, &scope, SCOPE);
-            output::note_age(stale_ms);
+            let ScopeResponse { scope, stale_ms } = client.get(&format!("/scopes/{name}")).await?;
+            output::print_fields(session.globals.output, &scope, &scope, SCOPE);
+            output::warn_if_stale(stale_ms);
         }
-        ScopeVerb::Cutover { name, roll } => return roll::of_scope(session, name, *roll).await,
+        ScopeVerb::Cutover { name, roll } => return roll::roll_scope(session, name, *roll).await,
         ScopeVerb::Approve { name, key } => return approve(session, &name, &key).await,
-        ScopeVerb::Rollback { name, data } => return take_back(session, &name, data).await,
+        ScopeVerb::Rollback { name, data } => return roll_back(session, &name, data).await,
         ScopeVerb::Partitions { name } => partitions(session, &name).await?,
         ScopeVerb::Set {
             name,
@@ -129,13 +129,13 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
             rollback,
         } => {
             let approvers: BTreeSet<String> = approvers.into_iter().collect();
-            let body = KeepScope {
+            let body = PutScopeRequest {
                 nodes: nodes.into_iter().collect(),
                 approvers: approvers.clone(),
                 rollback,
             };
             let path = format!("/scopes/{name}");
-            client.put::<api::Done>(&path, &body).await?;
+            client.put::<api::WriteOutcome>(&path, &body).await?;
             note!("to update only these nodes, run `aegis-updates roll VERSION --scope {name}`");
             if !approvers.is_empty() {
                 let names = approvers.into_iter().collect::<Vec<_>>().join(" and ");
@@ -144,12 +144,12 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
                 );
             }
             if let Some(rollback) = rollback {
-                note!("{}", rollback.told());
+                note!("{}", rollback.description());
             }
         }
         ScopeVerb::Remove { name } => {
             client
-                .delete::<api::Done>(&format!("/scopes/{name}"))
+                .delete::<api::WriteOutcome>(&format!("/scopes/{name}"))
                 .await?;
             note!("removed scope {name}; its nodes are unchanged");
         }
@@ -157,53 +157,55 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Done {
     Ok(Exit::Reached)
 }
 
-async fn shown(session: &Session, name: &NodeName) -> Result<Scope, Failure> {
-    let ShownScope { scope, .. } = session.client.get(&format!("/scopes/{name}")).await?;
+async fn fetch_scope(session: &Session, name: &NodeName) -> Result<Scope, Failure> {
+    let ScopeResponse { scope, .. } = session.client.get(&format!("/scopes/{name}")).await?;
     Ok(scope)
 }
 
-async fn approve(session: &Session, name: &NodeName, key: &Path) -> Done {
-    let plan = shown(session, name).await?.to_approve();
+async fn approve(session: &Session, name: &NodeName, key: &Path) -> CommandResult {
+    let plan = fetch_scope(session, name).await?.pending_update();
     approval::approve(session, &plan.map_err(Failure::usage)?.to_string(), key).await
 }
 
-async fn take_back(session: &Session, name: &NodeName, data: DataArgs) -> Done {
-    let scope = shown(session, name).await?;
-    let id = scope.newest_begun().map_err(Failure::usage)?;
-    let ShownPlan { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+async fn roll_back(session: &Session, name: &NodeName, data: DataArgs) -> CommandResult {
+    let scope = fetch_scope(session, name).await?;
+    let id = scope.last_executed_update().map_err(Failure::usage)?;
+    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
     let nodes = plan.nodes.iter().map(|node| &node.node);
-    scope.check_own(id, nodes).map_err(Failure::NotConfirmed)?;
+    scope
+        .check_contains_nodes(id, nodes)
+        .map_err(Failure::NotConfirmed)?;
     rollback::rollback(session, Some(id.to_string()), data).await
 }
 
 async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
-    let id = shown(session, name).await?.newest_begun();
+    let id = fetch_scope(session, name).await?.last_executed_update();
     let id = id.map_err(Failure::usage)?;
     let path = format!("/scopes/{name}/partitions");
     let found: Partitions = session.client.get(&path).await?;
     match session.globals.output {
         Format::Table if found.records.is_empty() => note!("no host was unreachable during {id}"),
         Format::Table => output::line(&records::lines(&found.records).join("\n")),
-        format => output::rows(format, &found, &found.records, records::PLACES),
+        format => output::print_rows(format, &found, &found.records, records::PLACES),
     }
     Ok(())
 }
 
-fn spread(residency: &Residency) -> String {
-    let words = match residency {
+fn format_residency(residency: &Residency) -> String {
+    let text = match residency {
         Residency::LegacyOnly => "on no nodes",
         Residency::Coexisting => "on some nodes",
         Residency::TargetOnly => "on all nodes",
     };
-    words.to_owned()
+    text.to_owned()
 }
 
-fn doing(transition: &Transition) -> String {
-    let words = match transition {
+fn format_transition(transition: &Transition) -> String {
+    let text = match transition {
         Transition::Idle => "idle",
         Transition::AwaitingCutover => "plan pending",
         Transition::CuttingOver => "updating",
         Transition::RollingBack => "rolling back",
     };
-    words.to_owned()
+    text.to_owned()
 }

@@ -14,7 +14,7 @@ use aegis_updates_core::releases::platform;
 use aegis_updates_host::binary::archive;
 use aegis_updates_host::binary::fetch::source::RELEASE_MAX;
 use aegis_updates_host::binary::verify::digest_of;
-use aegis_updates_host::files::off_runtime;
+use aegis_updates_host::files::run_blocking;
 use aegis_updates_host::trust::carried;
 use tempfile::TempDir;
 
@@ -22,22 +22,30 @@ use crate::Session;
 use crate::exit::Failure;
 
 /// The location and digests of an uploaded release.
-pub struct Sent {
+pub struct UploadedRelease {
     /// The URL that hosts fetch the release from.
     pub url: String,
     /// SHA-256 of the binary.
-    pub program: String,
+    pub binary_sha256: String,
     /// SHA-256 of the archive that contains the binary, if an archive was uploaded.
-    pub archive: Option<String>,
+    pub archive_sha256: Option<String>,
 }
 
 /// Uploads a release without recording its version in the cluster state.
-pub async fn sent(session: &Session, file: PathBuf, version: &str) -> Result<Sent, Failure> {
+pub async fn upload_file(
+    session: &Session,
+    file: PathBuf,
+    version: &str,
+) -> Result<UploadedRelease, Failure> {
     send(session, file, version, "").await
 }
 
 /// Uploads a release and records its version, so that a later `roll VERSION` finds it.
-pub async fn upload(session: &Session, file: PathBuf, version: &str) -> Result<Sent, Failure> {
+pub async fn upload_and_record(
+    session: &Session,
+    file: PathBuf,
+    version: &str,
+) -> Result<UploadedRelease, Failure> {
     let encoded: String = url::form_urlencoded::byte_serialize(version.as_bytes()).collect();
     send(session, file, version, &format!("?version={encoded}")).await
 }
@@ -47,31 +55,32 @@ async fn send(
     file: PathBuf,
     version: &str,
     query: &str,
-) -> Result<Sent, Failure> {
-    let signed = signed(session, &file, version).await?;
+) -> Result<UploadedRelease, Failure> {
+    let signed_digest = signed_digest(session, &file, version).await?;
     let file = if file.is_dir() {
-        lying_in(&file, version, signed)?
+        find_in_repository(&file, version, signed_digest)?
     } else {
         file
     };
     let path = file.clone();
-    let read = off_runtime(move || {
+    let read = run_blocking(move || {
         let file = File::open(&path)?;
         if file.metadata()?.len() > RELEASE_MAX {
             let why = format!("the file exceeds the maximum release size of {RELEASE_MAX} bytes");
             return Err(io::Error::other(why));
         }
-        let taken = signed.and_then(|signed| taken_out(&file, &signed));
-        let digest = taken
+        let extracted =
+            signed_digest.and_then(|signed_digest| extract_by_digest(&file, &signed_digest));
+        let digest = extracted
             .as_ref()
             .map_or_else(|| digest_of(&file), |(_, digest)| Ok(*digest))?;
-        Ok((taken.map(|(directory, _)| directory), digest))
+        Ok((extracted.map(|(directory, _)| directory), digest))
     });
     let read = read.await;
-    let (taken, digest) =
+    let (extracted, digest) =
         read.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
-    if taken.is_none() && carried::metadata(&file).is_ok() {
-        let (shown, is_known) = (file.display(), signed.is_some());
+    if extracted.is_none() && carried::metadata(&file).is_ok() {
+        let (shown, is_known) = (file.display(), signed_digest.is_some());
         return Err(Failure::usage(if is_known {
             format!(
                 "{shown} does not contain the file of release {version}; \
@@ -85,15 +94,15 @@ async fn send(
             )
         }));
     }
-    let file = taken
+    let file = extracted
         .as_ref()
-        .map_or(file, |directory| program_in(directory.path()));
+        .map_or(file, |directory| extracted_path(directory.path()));
     let to = format!("/artifacts/{digest}{query}");
     let artifact: Artifact = session.client.send_file(&to, &file).await?;
-    Ok(Sent {
+    Ok(UploadedRelease {
         url: artifact.binary_url,
-        program: artifact.sha256.to_string(),
-        archive: (artifact.sha256 != digest).then(|| digest.to_string()),
+        binary_sha256: artifact.sha256.to_string(),
+        archive_sha256: (artifact.sha256 != digest).then(|| digest.to_string()),
     })
 }
 
@@ -101,47 +110,55 @@ async fn send(
 /// digest identifies the file to upload from a local copy of the repository.
 ///
 /// Returns `None` if `file` is neither a directory nor an archive, or if the version is not signed.
-async fn signed(session: &Session, file: &Path, version: &str) -> Result<Option<Digest>, Failure> {
-    if !file.is_dir() && !File::open(file).is_ok_and(|file| archive::is_one(&file)) {
+async fn signed_digest(
+    session: &Session,
+    file: &Path,
+    version: &str,
+) -> Result<Option<Digest>, Failure> {
+    if !file.is_dir() && !File::open(file).is_ok_and(|file| archive::is_archive(&file)) {
         return Ok(None);
     }
     let known: Releases = session.client.get("/releases").await?;
     let mut releases = known.releases.into_iter();
-    let is_it = |release: &Release| {
-        version::same(&release.version, version) && release.platform == platform()
+    let is_match = |release: &Release| {
+        version::is_same(&release.version, version) && release.platform == platform()
     };
-    Ok(releases.find(is_it).map(|release| release.file_sha256))
+    Ok(releases.find(is_match).map(|release| release.file_sha256))
 }
 
 /// Finds the release's file in the `targets` directory of a repository.
-fn lying_in(repository: &Path, version: &str, signed: Option<Digest>) -> Result<PathBuf, Failure> {
-    let absent = || {
+fn find_in_repository(
+    repository: &Path,
+    version: &str,
+    signed_digest: Option<Digest>,
+) -> Result<PathBuf, Failure> {
+    let not_found = || {
         let repository = repository.display();
         Failure::usage(format!(
             "{repository} contains no release {version} that is known to this cluster; \
              run `aegis-updates release archive import {repository}`"
         ))
     };
-    let digest = signed.ok_or_else(absent)?.to_string();
+    let digest = signed_digest.ok_or_else(not_found)?.to_string();
     let entries = std::fs::read_dir(repository.join("targets"));
     let mut names = entries.into_iter().flatten().flatten();
-    let is_it = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(&digest);
-    let found = names.find(|entry| is_it(&entry.file_name()));
-    found.map(|entry| entry.path()).ok_or_else(absent)
+    let is_match = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(&digest);
+    let found = names.find(|entry| is_match(&entry.file_name()));
+    found.map(|entry| entry.path()).ok_or_else(not_found)
 }
 
 /// Extracts the file with the digest `wanted` into a temporary directory.
 ///
 /// Returns `None` if it cannot be extracted. The whole archive is then uploaded, and the member
 /// reports which binary it contains.
-fn taken_out(archive: &File, wanted: &Digest) -> Option<(TempDir, Digest)> {
+fn extract_by_digest(archive: &File, wanted: &Digest) -> Option<(TempDir, Digest)> {
     let directory = tempfile::tempdir().ok()?;
-    let path = program_in(directory.path());
-    let taken = archive::take_out(archive, &path, wanted).ok()??;
-    std::fs::rename(taken.path, path).ok()?;
+    let path = extracted_path(directory.path());
+    let extracted = archive::extract_by_digest(archive, &path, wanted).ok()??;
+    std::fs::rename(extracted.path, path).ok()?;
     Some((directory, *wanted))
 }
 
-fn program_in(directory: &Path) -> PathBuf {
+fn extracted_path(directory: &Path) -> PathBuf {
     directory.join("program")
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use aegis_updates_api as api;
 use aegis_updates_api::snapshots::{
-    ProposeSnapshot, ShownSnapshot, Snapshot, SnapshotStatus, Snapshots,
+    ProposeSnapshot, Snapshot, SnapshotStatus, Snapshots, StateSnapshotResponse,
 };
 use aegis_updates_core::base::ids::{NodeName, SnapshotId};
-use aegis_updates_core::base::text::few;
-use aegis_updates_core::journal::record::who;
+use aegis_updates_core::base::text::format_names;
+use aegis_updates_core::journal::record::actor_name;
 use clap::Subcommand;
 use tokio::time::{Instant, sleep};
 
@@ -18,10 +18,10 @@ use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::term::{data, note};
 use crate::output::{Column, columns};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 /// Interval between polls for the result. Members usually respond within milliseconds.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -59,7 +59,7 @@ const SNAPSHOTS: &[Column<Snapshot>] = &[
     ("EPOCH", |one| output::cell(&one.epoch)),
     ("STATUS", |one| output::cell(&one.status)),
     ("PROPOSED", |one| output::cell(&one.proposed_at)),
-    ("BY", |one| who(&one.proposer).to_owned()),
+    ("BY", |one| actor_name(&one.proposer).to_owned()),
     ("CLUSTER STATE", found),
 ];
 const SNAPSHOT: &[Column<Snapshot>] = columns![Snapshot:
@@ -68,11 +68,11 @@ const SNAPSHOT: &[Column<Snapshot>] = columns![Snapshot:
     "detail" detail,
 ];
 
-pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
+pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> CommandResult {
     let (client, format) = (&session.client, session.globals.output);
     match verb {
         SnapshotVerb::Propose { epoch, databases } => {
-            let taken = take(
+            let result = take(
                 session,
                 ProposeSnapshot {
                     epoch,
@@ -81,27 +81,27 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
                 },
             )
             .await?;
-            output::fields(format, &taken, &taken, SNAPSHOT);
-            if taken.status.is_open() {
+            output::print_fields(format, &result, &result, SNAPSHOT);
+            if result.status.is_open() {
                 note!(
                     "timed out, but the state snapshot is still in progress; to abort it, run \
                      `aegis-updates snapshot abort {}`",
-                    taken.id
+                    result.id
                 );
                 return Ok(Exit::StillRunning);
             }
-            if taken.status == SnapshotStatus::Aborted {
+            if result.status == SnapshotStatus::Aborted {
                 return Ok(Exit::Refused);
             }
         }
         SnapshotVerb::List => {
-            let answer: Snapshots = client.get("/snapshots").await?;
-            output::rows(format, &answer, &answer.snapshots, SNAPSHOTS);
-            output::note_age(answer.stale_ms);
+            let response: Snapshots = client.get("/snapshots").await?;
+            output::print_rows(format, &response, &response.snapshots, SNAPSHOTS);
+            output::warn_if_stale(response.stale_ms);
         }
         SnapshotVerb::Abort { snapshot } => {
             let path = format!("/snapshots/{snapshot}");
-            let api::Done { changed } = client.delete(&path).await?;
+            let api::WriteOutcome { changed } = client.delete(&path).await?;
             if changed {
                 note!("aborted state snapshot {snapshot}")
             } else {
@@ -109,13 +109,13 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> Done {
             }
         }
         SnapshotVerb::Status => {
-            let answer: Snapshots = client.get("/snapshots").await?;
+            let response: Snapshots = client.get("/snapshots").await?;
             match format {
                 Format::Table => data(&format!(
                     "Last snapshot: epoch {}\nPending proposals: {}\nWriter fence active: {}",
-                    answer.last_epoch, answer.pending, answer.fenced
+                    response.last_epoch, response.pending, response.fenced
                 )),
-                _ => output::rows(format, &answer, &answer.snapshots, SNAPSHOTS),
+                _ => output::print_rows(format, &response, &response.snapshots, SNAPSHOTS),
             }
         }
     }
@@ -132,7 +132,7 @@ fn found(snapshot: &Snapshot) -> String {
     let groups = groups.into_iter().filter(|(_, nodes)| !nodes.is_empty());
     let lines = groups.map(|(what, nodes)| {
         let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
-        format!("{what} {}", few(&names))
+        format!("{what} {}", format_names(&names))
     });
     let lines = lines.chain(snapshot.detail.clone());
     output::cell(&lines.reduce(|all, line| all + "\n" + &line))
@@ -147,8 +147,8 @@ fn backups(backups: &BTreeMap<NodeName, Option<String>>) -> String {
 
 /// Proposes a state snapshot and waits until it ends or `--timeout` expires.
 pub(crate) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Snapshot, Failure> {
-    let answer: ShownSnapshot = session.client.post("/snapshots", &body).await?;
-    let proposed = answer.snapshot;
+    let response: StateSnapshotResponse = session.client.post("/snapshots", &body).await?;
+    let proposed = response.snapshot;
     if proposed.status == SnapshotStatus::Waiting {
         let first = if body.databases {
             "every database backup has finished and "
@@ -160,18 +160,18 @@ pub(crate) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Sna
             proposed.id
         );
     }
-    ended(session, proposed).await
+    wait_for_end(session, proposed).await
 }
 
-async fn ended(session: &Session, mut snapshot: Snapshot) -> Result<Snapshot, Failure> {
+async fn wait_for_end(session: &Session, mut snapshot: Snapshot) -> Result<Snapshot, Failure> {
     let end = session
         .globals
         .timeout
         .map(|timeout| Instant::now() + timeout.as_duration());
     while snapshot.status.is_open() && end.is_none_or(|end| Instant::now() < end) {
-        sleep(PAUSE).await;
-        let answer: Snapshots = session.client.get("/snapshots").await?;
-        let mut known = answer.snapshots.into_iter();
+        sleep(POLL_INTERVAL).await;
+        let response: Snapshots = session.client.get("/snapshots").await?;
+        let mut known = response.snapshots.into_iter();
         let found = known.find(|known| known.id == snapshot.id);
         snapshot = found.ok_or_else(|| {
             Failure::usage(format!("state snapshot {} no longer exists", snapshot.id))

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use aegis_updates_api as api;
-use aegis_updates_api::tokens::{CreateToken, Lasting, Token, TokenMade, Tokens, Whoami};
+use aegis_updates_api::tokens::{CreateToken, Token, TokenMade, TokenTtl, Tokens, Whoami};
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::base::base64::Base64;
 use aegis_updates_core::base::duration::Millis;
@@ -16,7 +16,7 @@ use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
 use crate::output::{Column, columns, confirm};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -71,14 +71,14 @@ const TOKENS: &[Column<Token>] = columns![Token:
     "TOKEN" id, "GRANTS" grants, "ROLE" role, "VALID" valid, "EXPIRES" expires_at,
     "REVOKED" revoked, "HAS KEY" signs,
 ];
-const MADE: &[Column<TokenMade>] = columns![TokenMade:
+const CREATED: &[Column<TokenMade>] = columns![TokenMade:
     "id" id,
 ];
 const WHOAMI: &[Column<Whoami>] = columns![Whoami:
     "principal" principal, "role" role, "kind" kind,
 ];
 
-pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> Done {
+pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> CommandResult {
     let (client, format) = (&session.client, session.globals.output);
     match verb {
         TokenVerb::Create { role, ttl, id, key } => {
@@ -94,9 +94,9 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> Done {
             print_secret(session, &client.post("/tokens", &body).await?);
         }
         TokenVerb::List => {
-            let answer: Tokens = client.get("/tokens").await?;
-            output::rows(format, &answer, &answer.tokens, TOKENS);
-            output::note_age(answer.stale_ms);
+            let response: Tokens = client.get("/tokens").await?;
+            output::print_rows(format, &response, &response.tokens, TOKENS);
+            output::warn_if_stale(response.stale_ms);
         }
         TokenVerb::Rotate { id, ttl } => {
             let Tokens { tokens, .. } = client.get("/tokens").await?;
@@ -104,20 +104,22 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> Done {
                 format!("Rotate token {id}? Its current secret stops working immediately.");
             // Skip the prompt for an unknown token. The server reports the error.
             if tokens.iter().any(|token| token.id == id) {
-                confirm::agree(session, &question)?;
+                confirm::yes_no(session, &question)?;
             }
             let ttl = ttl.map(|ttl| ttl.to_string());
             let path = format!("/tokens/{id}/rotate");
-            print_secret(session, &client.post(&path, &Lasting { ttl }).await?);
+            print_secret(session, &client.post(&path, &TokenTtl { ttl }).await?);
         }
         TokenVerb::Revoke { id } => {
-            confirm::agree(session, &format!("Revoke token {id}?"))?;
-            client.delete::<api::Done>(&format!("/tokens/{id}")).await?;
+            confirm::yes_no(session, &format!("Revoke token {id}?"))?;
+            client
+                .delete::<api::WriteOutcome>(&format!("/tokens/{id}"))
+                .await?;
             note!("revoked token {id}");
         }
         TokenVerb::Whoami => {
-            let answer: Whoami = client.ask("/whoami").await?;
-            output::fields(format, &answer, &answer, WHOAMI);
+            let response: Whoami = client.get_plain("/whoami").await?;
+            output::print_fields(format, &response, &response, WHOAMI);
         }
     }
     Ok(Exit::Reached)
@@ -137,15 +139,15 @@ fn public_key(path: &Path) -> Result<Base64, Failure> {
 
 /// Prints a new token. With table output, only the secret goes to stdout, so that it can be
 /// redirected to a file.
-pub fn print_secret(session: &Session, made: &TokenMade) {
+pub fn print_secret(session: &Session, created: &TokenMade) {
     if session.globals.output != Format::Table {
-        output::fields(session.globals.output, made, made, MADE);
+        output::print_fields(session.globals.output, created, created, CREATED);
         return;
     }
-    let id = &made.id;
-    match &made.secret {
+    let id = &created.id;
+    match &created.secret {
         Some(secret) => {
-            let until = output::cell(&made.expires_at);
+            let until = output::cell(&created.expires_at);
             note!("token {id} expires at {until}; its secret is shown only once:");
             output::line(secret);
         }

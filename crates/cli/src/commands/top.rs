@@ -12,7 +12,7 @@ use crate::args::Format;
 use crate::exit::Exit;
 use crate::output::term::note;
 use crate::output::{Column, columns};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -69,64 +69,64 @@ const VERSIONS: &[Column<NodeVersion>] = columns![NodeVersion:
 
 /// The JSON and YAML output of `status --verbose`.
 #[derive(Serialize)]
-struct All<'a> {
+struct VerboseStatus<'a> {
     cluster: &'a Cluster,
     nodes: &'a [Node],
     plan: &'a Option<Plan>,
 }
 
-pub async fn run(session: &Session, verbs: Verbs) -> Done {
+pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     match verbs {
         Verbs::Status { verbose: true } => all(session).await,
         Verbs::Status { verbose: false } => status::status(session).await,
         Verbs::Explain { plan } => status::explain(session, plan).await,
         Verbs::Watch { plan } => {
-            let id = plan::meant(session, plan).await?;
+            let id = plan::resolve_id(session, plan).await?;
             match session.globals.output {
-                Format::Json => watch::as_lines(session, &id).await,
+                Format::Json => watch::json_events(session, &id).await,
                 _ => watch::watch(session, &id, PlanStatus::Completed).await,
             }
         }
-        Verbs::Upgrade(UpgradeVerb::Status) => upgrades(session).await,
+        Verbs::Upgrade(UpgradeVerb::Status) => upgrade_status(session).await,
         Verbs::Version => version(session).await,
     }
 }
 
 /// Runs `status --verbose`: prints tables for the cluster, its nodes and the current plan.
-async fn all(session: &Session) -> Done {
+async fn all(session: &Session) -> CommandResult {
     let cluster: Cluster = session.client.get("/cluster").await?;
     let Nodes { nodes, .. } = session.client.get("/nodes").await?;
     let plan = plan::current(session, &cluster).await?;
-    let whole = All {
+    let document = VerboseStatus {
         cluster: &cluster,
         nodes: &nodes,
         plan: &plan,
     };
     let format = session.globals.output;
     if format != Format::Table {
-        output::rows(format, &whole, &nodes, NODES);
+        output::print_rows(format, &document, &nodes, NODES);
         return Ok(Exit::Reached);
     }
-    output::fields(format, &whole, &cluster, CLUSTER);
+    output::print_fields(format, &document, &cluster, CLUSTER);
     output::line("");
-    output::rows(format, &whole, &nodes, NODES);
+    output::print_rows(format, &document, &nodes, NODES);
     if let Some(plan) = &plan {
         output::line("");
-        plan::print(session, &whole, plan);
+        plan::print(session, &document, plan);
     }
-    output::note_age(cluster.stale_ms);
+    output::warn_if_stale(cluster.stale_ms);
     Ok(Exit::Reached)
 }
 
-async fn upgrades(session: &Session) -> Done {
-    let mut answer: Plans = session.client.get("/plans").await?;
-    answer.plans.retain(|plan| {
+async fn upgrade_status(session: &Session) -> CommandResult {
+    let mut response: Plans = session.client.get("/plans").await?;
+    response.plans.retain(|plan| {
         plan.version.is_some() && plan.executed_at.is_some() && plan.ended_at.is_none()
     });
     match session.globals.output {
-        Format::Table if answer.plans.is_empty() => note!("no update is in progress"),
+        Format::Table if response.plans.is_empty() => note!("no update is in progress"),
         Format::Table => {
-            for plan in &answer.plans {
+            for plan in &response.plans {
                 let (version, ready, all) = (
                     output::cell(&plan.version),
                     plan.ready_count(),
@@ -137,23 +137,23 @@ async fn upgrades(session: &Session) -> Done {
                 ));
             }
         }
-        format => output::document(format, &answer),
+        format => output::print_document(format, &response),
     }
-    output::note_age(answer.stale_ms);
+    output::warn_if_stale(response.stale_ms);
     Ok(Exit::Reached)
 }
 
-async fn version(session: &Session) -> Done {
-    let answer: Versions = session.client.get("/version").await?;
-    output::rows(session.globals.output, &answer, &answer.nodes, VERSIONS);
+async fn version(session: &Session) -> CommandResult {
+    let response: Versions = session.client.get("/version").await?;
+    output::print_rows(session.globals.output, &response, &response.nodes, VERSIONS);
     if session.globals.output == Format::Table {
-        let agree = if answer.agree {
+        let agree = if response.agree {
             "all nodes run the same release"
         } else {
             "the nodes do not all report the same release"
         };
         note!("{agree}; this CLI is version {}", env!("CARGO_PKG_VERSION"));
     }
-    output::note_age(answer.stale_ms);
+    output::warn_if_stale(response.stale_ms);
     Ok(Exit::Reached)
 }

@@ -8,11 +8,11 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use aegis_updates_api::client::Error;
-use aegis_updates_api::journal::{Event, Place, Record};
+use aegis_updates_api::journal::{Event, JournalCursor, Record};
 use aegis_updates_api::plan::{Plan, PlanStatus};
-use aegis_updates_api::plans::{PlanWritten, ShownPlan};
+use aegis_updates_api::plans::{PlanResponse, PlanWriteResponse};
 use aegis_updates_api::summary::{Summary, Verdict};
-use aegis_updates_core::base::duration::told;
+use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::spec::Kind;
@@ -24,57 +24,62 @@ use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::records;
 use crate::output::term::{data, erase, note, remark};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 /// Delay before reconnecting to the next member after an event stream ends or fails.
-const PAUSE: Duration = Duration::from_millis(300);
+const RECONNECT_DELAY: Duration = Duration::from_millis(300);
 /// Interval between redraws of the status screen.
-const SECOND: Duration = Duration::from_secs(1);
+const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 /// An event stream is abandoned after this long without data. A healthy member sends a keep-alive
 /// every few seconds.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(15);
 /// After this long without output, print what the plan is waiting for.
-const QUIET_MAX: Duration = Duration::from_secs(30);
+const QUIET_INTERVAL: Duration = Duration::from_secs(30);
 /// The command fails if no member responds for this long.
-const LOST_MAX: Duration = Duration::from_secs(60);
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Follows a plan and returns its exit code. `expected` is the final status that counts as success.
-pub(crate) async fn watch(session: &Session, id: &str, asked: PlanStatus) -> Done {
-    run(session, id, asked, Progress::default()).await
+pub(crate) async fn watch(session: &Session, id: &str, expected: PlanStatus) -> CommandResult {
+    run(session, id, expected, EventPrinter::default()).await
 }
 
 /// Posts a request that acts on a plan, then follows the plan in the response. Events from before
 /// the request are not printed.
 ///
 /// `expected` derives the final status that counts as success from the response.
-pub(crate) async fn act(
+pub(crate) async fn post_and_watch(
     session: &Session,
     path: &str,
     body: &impl Serialize,
-    asked: impl FnOnce(&PlanWritten) -> PlanStatus,
-) -> Done {
+    expected: impl FnOnce(&PlanWriteResponse) -> PlanStatus,
+) -> CommandResult {
     let last = journal::newest(session).await.unwrap_or_default();
-    let answer: PlanWritten = session.client.post(path, body).await?;
-    let told = Progress {
+    let response: PlanWriteResponse = session.client.post(path, body).await?;
+    let output = EventPrinter {
         last,
-        ..Progress::default()
+        ..EventPrinter::default()
     };
-    let id = answer.plan.id().to_string();
-    run(session, &id, asked(&answer), told).await
+    let id = response.plan.id().to_string();
+    run(session, &id, expected(&response), output).await
 }
 
 /// Follows a plan and prints each event to stdout as a line of JSON.
-pub(crate) async fn as_lines(session: &Session, id: &str) -> Done {
-    let told = Progress {
-        as_lines: true,
-        ..Progress::default()
+pub(crate) async fn json_events(session: &Session, id: &str) -> CommandResult {
+    let output = EventPrinter {
+        json_lines: true,
+        ..EventPrinter::default()
     };
-    run(session, id, PlanStatus::Completed, told).await
+    run(session, id, PlanStatus::Completed, output).await
 }
 
-async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> Done {
+async fn run(
+    session: &Session,
+    id: &str,
+    expected: PlanStatus,
+    output: EventPrinter,
+) -> CommandResult {
     // A failed or stale response is not conclusive here. `follow` retries such requests.
-    if let Ok(known) = shown(session, id).await
+    if let Ok(known) = plan_response(session, id).await
         && known.stale_ms.is_none()
         && known.plan.status == PlanStatus::Pending
     {
@@ -93,7 +98,7 @@ async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> 
             None => std::future::pending().await,
         }
     };
-    let as_lines = told.as_lines;
+    let json_events = output.json_lines;
     tokio::select! {
         // Poll Ctrl-C first, so that the signal handler is installed before any line is printed.
         biased;
@@ -101,18 +106,18 @@ async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> 
             note!("detached; the plan is still running. To reattach, run `aegis-updates watch {id}`");
             Ok(Exit::StillRunning)
         }
-        outcome = follow(session, id, told) => {
-            let shown = outcome?;
-            if as_lines {
-                return Ok(Exit::of_plan(&shown.plan, asked));
+        outcome = follow(session, id, output) => {
+            let plan_response = outcome?;
+            if json_events {
+                return Ok(Exit::of_plan(&plan_response.plan, expected));
             }
             if session.globals.output == Format::Table {
                 let summary = session.client.get::<Summary>("/summary").await.ok();
-                output::line(&receipt(&shown.plan, summary.as_ref()).join("\n"));
+                output::line(&receipt(&plan_response.plan, summary.as_ref()).join("\n"));
             } else {
-                plan::print_shown(session, &shown);
+                plan::print_response(session, &plan_response);
             }
-            Ok(Exit::of_plan(&shown.plan, asked))
+            Ok(Exit::of_plan(&plan_response.plan, expected))
         }
         () = timed_out => {
             note!("timed out; the plan is still running. To reattach, run `aegis-updates watch {id}`");
@@ -123,26 +128,30 @@ async fn run(session: &Session, id: &str, asked: PlanStatus, told: Progress) -> 
 
 /// Prints progress until the plan ends or needs an operator, and returns the plan's state at that
 /// point.
-async fn follow(session: &Session, id: &str, told: Progress) -> Result<ShownPlan, Failure> {
-    if std::io::stderr().is_terminal() && !told.as_lines {
+async fn follow(
+    session: &Session,
+    id: &str,
+    output: EventPrinter,
+) -> Result<PlanResponse, Failure> {
+    if std::io::stderr().is_terminal() && !output.json_lines {
         redraw(session, id).await
     } else {
-        read_events(session, id, told).await
+        read_events(session, id, output).await
     }
 }
 
 /// The time of the first failed request since a member last responded.
 #[derive(Default)]
-struct Lost(Option<Instant>);
+struct Outage(Option<Instant>);
 
-impl Lost {
+impl Outage {
     /// Records a failed request. Returns the error if it is a permanent rejection, or if no member
     /// has responded for `OUTAGE_TIMEOUT`.
-    fn bear(&mut self, error: Error) -> Result<(), Failure> {
-        let stays =
+    fn tolerate(&mut self, error: Error) -> Result<(), Failure> {
+        let is_permanent =
             matches!(&error, Error::Refused(refused) if !matches!(refused.status, 429 | 503));
         let since = self.0.get_or_insert_with(Instant::now);
-        if stays || since.elapsed() > LOST_MAX {
+        if is_permanent || since.elapsed() > OUTAGE_TIMEOUT {
             Err(error.into())
         } else {
             Ok(())
@@ -151,30 +160,30 @@ impl Lost {
 }
 
 /// Polls the plan and redraws the status screen until the plan stops running.
-async fn redraw(session: &Session, id: &str) -> Result<ShownPlan, Failure> {
+async fn redraw(session: &Session, id: &str) -> Result<PlanResponse, Failure> {
     let mut screen = Screen::default();
-    let mut lost = Lost::default();
+    let mut outage = Outage::default();
     loop {
-        let looked = async {
-            let shown = shown(session, id).await?;
+        let poll = async {
+            let plan_response = plan_response(session, id).await?;
             let summary: Summary = session.client.get("/summary").await?;
-            Ok::<_, Error>((shown, summary))
+            Ok::<_, Error>((plan_response, summary))
         };
-        match looked.await {
-            Ok((shown, summary)) => {
-                lost = Lost::default();
-                if !goes_on(&shown.plan) {
+        match poll.await {
+            Ok((plan_response, summary)) => {
+                outage = Outage::default();
+                if !is_running(&plan_response.plan) {
                     screen.clear();
-                    return Ok(shown);
+                    return Ok(plan_response);
                 }
                 screen.draw(&status::screen(&summary, status::is_coloured()));
             }
             Err(error) => {
-                lost.bear(error)?;
-                session.client.turn();
+                outage.tolerate(error)?;
+                session.client.next_member();
             }
         }
-        sleep(SECOND).await;
+        sleep(REDRAW_INTERVAL).await;
     }
 }
 
@@ -204,11 +213,11 @@ impl Screen {
 pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let id = plan.id;
     if plan.is_drained() {
-        return drain::receipt(plan);
+        return drain::drained_report(plan);
     }
     let took = plan
         .took_ms
-        .map_or_else(String::new, |ms| format!(" after {}", told(ms)));
+        .map_or_else(String::new, |ms| format!(" after {}", format_duration(ms)));
     let why = plan.detail.as_ref().map(|why| format!(": {why}"));
     let why = why.unwrap_or_default();
     let versions: Vec<&str> = plan.versions.keys().map(String::as_str).collect();
@@ -216,11 +225,11 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
     let came = match plan.status {
         PlanStatus::Completed if plan.kind == Kind::Drain => {
-            format!("Done{took}: {} back in rotation.", nodes_of(plan))
+            format!("Done{took}: {} back in rotation.", format_nodes(plan))
         }
         PlanStatus::Completed => {
             let version = plan.version.as_ref().unwrap_or(&versions);
-            format!("Done{took}: {} on {version}.", nodes_of(plan))
+            format!("Done{took}: {} on {version}.", format_nodes(plan))
         }
         PlanStatus::RolledBack => format!("Rolled back to {versions}{took}{why}"),
         PlanStatus::Failed => format!("{id} failed{took}{why}"),
@@ -242,7 +251,7 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     // The figures omit a node that is still out of rotation until the plan ends.
     if cost.away_most > 0 && plan.ended_at.is_some() {
         let most = cost.away_most;
-        let longest = told(cost.away_longest_ms);
+        let longest = format_duration(cost.away_longest_ms);
         lines.push(format!(
             "Out of rotation: at most {most} at a time, for up to {longest}."
         ));
@@ -252,13 +261,13 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
         let flags = crate::options::data_policy::rollback_flags(plan);
         lines.push(format!("To roll back:  aegis-updates rollback {id}{flags}"));
     }
-    let is_well = |summary: &Summary| is_done && summary.verdict == Verdict::Ok;
-    let update = summary.filter(|summary| is_well(summary));
+    let is_healthy = |summary: &Summary| is_done && summary.verdict == Verdict::Ok;
+    let update = summary.filter(|summary| is_healthy(summary));
     let update = update.and_then(|summary| summary.newest_update.as_ref());
     if let Some(update) = update.filter(|update| update.plan == id) {
         lines.extend(status::let_in(update));
     }
-    if let Some(summary) = summary.filter(|summary| !is_well(summary)) {
+    if let Some(summary) = summary.filter(|summary| !is_healthy(summary)) {
         lines.push(String::new());
         lines.extend(status::screen(summary, status::is_coloured()));
     }
@@ -270,73 +279,73 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
 async fn read_events(
     session: &Session,
     id: &str,
-    mut progress: Progress,
-) -> Result<ShownPlan, Failure> {
-    let mut lost = Lost::default();
+    mut progress: EventPrinter,
+) -> Result<PlanResponse, Failure> {
+    let mut outage = Outage::default();
     loop {
         match session.client.events(id, progress.last).await {
             Ok(stream) => {
                 if progress.read(session, id, stream).await? {
-                    lost = Lost::default();
+                    outage = Outage::default();
                 }
             }
-            Err(error) => lost.bear(error)?,
+            Err(error) => outage.tolerate(error)?,
         }
-        if let Ok(shown) = shown(session, id).await
-            && !goes_on(&shown.plan)
+        if let Ok(plan_response) = plan_response(session, id).await
+            && !is_running(&plan_response.plan)
         {
-            return Ok(shown);
+            return Ok(plan_response);
         }
-        session.client.turn();
-        sleep(PAUSE).await;
+        session.client.next_member();
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
-fn goes_on(plan: &Plan) -> bool {
+fn is_running(plan: &Plan) -> bool {
     Exit::of_plan(plan, PlanStatus::Completed) == Exit::StillRunning
 }
 
 /// Returns whether the plan has ended or waits for an operator. Returns `false` if it cannot be
 /// read.
-async fn rests(session: &Session, id: &str) -> bool {
-    let shown = shown(session, id).await;
-    shown.is_ok_and(|shown| !goes_on(&shown.plan))
+async fn has_stopped(session: &Session, id: &str) -> bool {
+    let plan_response = plan_response(session, id).await;
+    plan_response.is_ok_and(|plan_response| !is_running(&plan_response.plan))
 }
 
-async fn shown(session: &Session, id: &str) -> Result<ShownPlan, Error> {
+async fn plan_response(session: &Session, id: &str) -> Result<PlanResponse, Error> {
     session.client.get(&format!("/plans/{id}")).await
 }
 
 /// Formats a plan's journal records as progress lines, omitting consecutive duplicates.
 #[derive(Default)]
 pub struct Teller {
-    told: Option<String>,
+    previous: Option<String>,
 }
 
 impl Teller {
     /// Returns the line for a record, or `None` if the record is irrelevant or repeats the previous
     /// line. Repeats occur when a paused plan resumes.
     pub fn tell(&mut self, record: &Record) -> Option<String> {
-        let fact = record.fact.known().filter(concerns)?;
-        let told = fact
+        let fact = record.fact.to_fact().filter(is_relevant)?;
+        let output = fact
             .sentence()
-            .filter(|what| self.told.as_ref() != Some(what))?;
-        self.told = Some(told);
+            .filter(|what| self.previous.as_ref() != Some(what))?;
+        self.previous = Some(output);
         Some(records::line(record))
     }
 }
 
 /// The state of the event output, which is kept across reconnections.
 #[derive(Default)]
-struct Progress {
+struct EventPrinter {
     /// The position of the last event. The stream resumes after it when reconnecting.
-    last: Option<Place>,
-    teller: Teller,
-    as_lines: bool,
+    last: Option<JournalCursor>,
+    formatter: Teller,
+    json_lines: bool,
     quiet_since: Option<Instant>,
 }
 
-impl Progress {
+impl EventPrinter {
     /// Reads server-sent events until the stream ends or the plan waits for an operator. Returns
     /// whether any data arrived.
     async fn read(
@@ -347,25 +356,25 @@ impl Progress {
     ) -> Result<bool, Failure> {
         let mut buffer = String::new();
         let mut came = false;
-        while let Ok(Ok(Some(chunk))) = timeout(SILENCE_MAX, stream.chunk()).await {
+        while let Ok(Ok(Some(chunk))) = timeout(STREAM_TIMEOUT, stream.chunk()).await {
             came = true;
             buffer.push_str(&String::from_utf8_lossy(&chunk));
             while let Some(end) = buffer.find("\n\n") {
                 let event: String = buffer.drain(..end + 2).collect();
-                if self.event(session, id, &event).await {
+                if self.handle_event(session, id, &event).await {
                     return Ok(came);
                 }
             }
-            self.explain(session).await;
+            self.explain_if_quiet(session).await;
         }
         Ok(came)
     }
 
     /// Prints what the plan is waiting for after `QUIET_INTERVAL` without output, so that a log
     /// shows why nothing happened.
-    async fn explain(&mut self, session: &Session) {
+    async fn explain_if_quiet(&mut self, session: &Session) {
         let since = *self.quiet_since.get_or_insert_with(Instant::now);
-        if self.as_lines || since.elapsed() < QUIET_MAX {
+        if self.json_lines || since.elapsed() < QUIET_INTERVAL {
             return;
         }
         self.quiet_since = None;
@@ -375,46 +384,46 @@ impl Progress {
     }
 
     /// Handles one event. Returns `true` if the plan has ended or waits for an operator.
-    async fn event(&mut self, session: &Session, id: &str, text: &str) -> bool {
-        let event = Event::read(text);
+    async fn handle_event(&mut self, session: &Session, id: &str, text: &str) -> bool {
+        let event = Event::parse(text);
         if event.is_end() {
             return true;
         }
         self.last = event.id.or(self.last);
-        if let Some(line) = event.data.as_ref().filter(|_| self.as_lines) {
+        if let Some(line) = event.data.as_ref().filter(|_| self.json_lines) {
             data(line);
         }
         // Skip facts that were added in a newer version than this CLI.
         let known = event.record().and_then(|record| {
-            let fact = record.fact.known()?;
+            let fact = record.fact.to_fact()?;
             Some((record, fact))
         });
         let Some((record, fact)) = known else {
             return false;
         };
-        if let Some(line) = self.teller.tell(&record).filter(|_| !self.as_lines) {
+        if let Some(line) = self.formatter.tell(&record).filter(|_| !self.json_lines) {
             remark(&line);
             self.quiet_since = None;
         }
         match fact {
-            Fact::NodeStatus { to, .. } if to == "Updated" && !self.as_lines => {
-                estimate(session).await;
+            Fact::NodeStatus { to, .. } if to == "Updated" && !self.json_lines => {
+                print_estimate(session).await;
                 false
             }
             // The stream replays old events, and the plan may have resumed since, so check its
             // current state.
-            Fact::PlanStatus { to, .. } if to == "Paused" => rests(session, id).await,
+            Fact::PlanStatus { to, .. } if to == "Paused" => has_stopped(session, id).await,
             Fact::StepEntered {
                 step: Step::Drained,
                 ..
-            } => rests(session, id).await,
+            } => has_stopped(session, id).await,
             _ => false,
         }
     }
 }
 
 /// Lists the plan's nodes by name, or returns their count if there are more than five.
-fn nodes_of(plan: &Plan) -> String {
+fn format_nodes(plan: &Plan) -> String {
     let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
     match names.len() {
         ..=5 => names.join(", "),
@@ -424,7 +433,7 @@ fn nodes_of(plan: &Plan) -> String {
 
 /// Returns whether a fact concerns a plan, or a node while a plan runs. Membership and leader
 /// changes are omitted.
-fn concerns(fact: &Fact) -> bool {
+fn is_relevant(fact: &Fact) -> bool {
     let of_plan = fact.about().0.is_some();
     of_plan
         || matches!(
@@ -438,7 +447,7 @@ fn concerns(fact: &Fact) -> bool {
 }
 
 /// Prints how many nodes are done and the estimated time left.
-async fn estimate(session: &Session) {
+async fn print_estimate(session: &Session) {
     let summary: Result<Summary, _> = session.client.get("/summary").await;
     if let Ok(Summary {
         progress: Some(progress),
@@ -447,7 +456,7 @@ async fn estimate(session: &Session) {
     {
         let left = progress
             .left_ms
-            .map(|left| format!(", about {} left", told(left)));
+            .map(|left| format!(", about {} left", format_duration(left)));
         let left = left.unwrap_or_default();
         note!("{} of {} nodes done{left}", progress.done, progress.total);
     }

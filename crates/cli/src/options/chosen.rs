@@ -7,7 +7,7 @@ use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
 
 #[derive(Debug, Args)]
-pub struct Chosen {
+pub struct NodeSelector {
     /// Select these nodes, separated by commas [default: all]
     #[arg(long, value_delimiter = ',', value_name = "NODE")]
     nodes: Option<Vec<String>>,
@@ -19,9 +19,9 @@ pub struct Chosen {
     labels: Vec<Label>,
 }
 
-impl Chosen {
+impl NodeSelector {
     /// Returns a plan request for the selected nodes, with defaults for everything else.
-    pub fn plan(self, kind: Kind) -> CreatePlan {
+    pub fn into_request(self, kind: Kind) -> CreatePlan {
         CreatePlan {
             nodes: self.nodes,
             scope: self.scope,

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{CreatePlan, RollBack};
-use aegis_updates_core::base::text::few;
+use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
 use clap::Args;
 
 use crate::commands::status::{WIDTH, wrapped};
 use crate::commands::{roll, watch};
 use crate::exit::Exit;
-use crate::{Done, Session};
+use crate::{CommandResult, Session};
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct DataArgs {
@@ -45,9 +45,9 @@ impl DataArgs {
 }
 
 /// `plan preview --rehearse`: runs a plan that ends after the rehearsal.
-pub async fn rehearse(session: &Session, mut body: CreatePlan) -> Done {
+pub async fn rehearse(session: &Session, mut body: CreatePlan) -> CommandResult {
     body.rehearse_only = true;
-    let preview = crate::commands::preview::shown(session, &body).await?;
+    let preview = crate::commands::preview::fetch_and_print(session, &body).await?;
     if !preview.ready {
         return Ok(Exit::Refused);
     }
@@ -80,7 +80,11 @@ pub fn notes(plan: &Plan) -> Vec<String> {
         }
     }
     let lines = |(note, nodes): (&&str, &Vec<&str>)| {
-        wrapped(&format!("Data on {}: {note}", few(nodes)), WIDTH, "    ")
+        wrapped(
+            &format!("Data on {}: {note}", format_names(nodes)),
+            WIDTH,
+            "    ",
+        )
     };
     nodes_by_note.iter().flat_map(lines).collect()
 }

@@ -163,7 +163,7 @@ pub fn default_of(field: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_api::again::{given, inherited};
+    use aegis_updates_api::again::{inherit_strategy, strategy_json};
     use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
     use clap::Parser;
     use serde_json::json;
@@ -171,24 +171,24 @@ mod tests {
     use super::ReleaseStrategyArgs;
 
     #[derive(Parser)]
-    struct Alone {
+    struct TestCli {
         #[command(flatten)]
         strategy: ReleaseStrategyArgs,
     }
 
     fn strategy(flags: &[&str]) -> Strategy {
         let words = ["test"].iter().chain(flags);
-        let alone = Alone::try_parse_from(words).expect("the flags should parse");
-        serde_json::from_value(given(&alone.strategy))
+        let cli = TestCli::try_parse_from(words).expect("the flags should parse");
+        serde_json::from_value(strategy_json(&cli.strategy))
             .expect("the flags should match the API's field names")
     }
 
     #[test]
-    fn flags_are_the_api_s_fields_and_absent_ones_its_defaults() {
-        let none = given(&ReleaseStrategyArgs::default());
+    fn flags_map_to_api_fields_and_defaults() {
+        let none = strategy_json(&ReleaseStrategyArgs::default());
         assert_eq!(none, json!({ "deadlines": {} }));
         assert_eq!(strategy(&[]), Strategy::default());
-        let asked = strategy(&[
+        let parsed = strategy(&[
             "--on-node-failure",
             "rollback-all",
             "--soak",
@@ -197,33 +197,34 @@ mod tests {
             "7s",
             "--allow-downtime",
         ]);
-        assert_eq!(asked.on_node_failure, OnNodeFailure::RollbackAll);
-        let deadlines = (asked.deadlines.soak.0, asked.deadlines.drain.0);
+        assert_eq!(parsed.on_node_failure, OnNodeFailure::RollbackAll);
+        let deadlines = (parsed.deadlines.soak.0, parsed.deadlines.drain.0);
         assert_eq!(deadlines, (5_000, 7_000));
-        assert!(asked.allow_downtime && !asked.allow_downgrade);
+        assert!(parsed.allow_downtime && !parsed.allow_downgrade);
     }
 
     #[test]
-    fn a_successor_goes_the_same_way_but_for_what_is_typed_and_what_was_allowed_once() {
+    fn successor_inherits_strategy_except_overrides_and_one_time_flags() {
         let before = strategy(&["--soak", "5s", "--canary", "1", "--allow-downgrade"]);
         let typed = json!({ "deadlines": { "stop": "9s" } });
-        let next = |before| serde_json::from_value::<Strategy>(inherited(before, typed.clone()));
+        let next =
+            |before| serde_json::from_value::<Strategy>(inherit_strategy(before, typed.clone()));
         let times = ["--soak", "5s", "--stop-timeout", "9s"];
         let expected = strategy(&[&times[..], &["--canary", "1"]].concat());
         assert_eq!(next(&before).unwrap(), expected);
-        let fork = strategy(&["--soak", "5s", "--hard-fork"]).completed();
+        let fork = strategy(&["--soak", "5s", "--hard-fork"]).normalized();
         assert_eq!(next(&fork).unwrap(), strategy(&times));
     }
 
     /// Every flag must match a strategy field, because the API rejects unknown fields.
     #[test]
     fn every_flag_is_known_to_the_api() {
-        let whole = serde_json::to_value(ReleaseStrategyArgs::default())
+        let all_flags = serde_json::to_value(ReleaseStrategyArgs::default())
             .expect("the flags should serialize");
         let strategy =
             serde_json::to_value(Strategy::default()).expect("the strategy should serialize");
         for (at, known) in [("", &strategy), ("/deadlines", &strategy["deadlines"])] {
-            let flags = whole.pointer(at).and_then(|flags| flags.as_object());
+            let flags = all_flags.pointer(at).and_then(|flags| flags.as_object());
             for flag in flags.expect("flags").keys() {
                 assert!(known.get(flag).is_some(), "{flag}");
             }

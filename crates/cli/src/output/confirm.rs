@@ -10,34 +10,34 @@ use crate::Session;
 use crate::exit::Failure;
 
 /// Asks a yes/no question. Returns an error unless the user answers yes.
-pub fn agree(session: &Session, question: &str) -> Result<(), Failure> {
+pub fn yes_no(session: &Session, question: &str) -> Result<(), Failure> {
     if session.globals.yes {
         return Ok(());
     }
-    match answer(&format!("{question} [y/N] "))?.as_str() {
+    match prompt(&format!("{question} [y/N] "))?.as_str() {
         "y" | "Y" | "yes" => Ok(()),
         _ => Err(Failure::NotConfirmed("not confirmed".to_owned())),
     }
 }
 
 /// Asks the user to type the cluster's name. Used before irreversible actions.
-pub async fn by_name(session: &Session, what: &str) -> Result<(), Failure> {
+pub async fn by_name(session: &Session, warning: &str) -> Result<(), Failure> {
     if session.globals.yes {
         return Ok(());
     }
-    can_ask(session)?;
+    require_terminal_or_yes(session)?;
     let Cluster { cluster, .. } = session.client.get("/cluster").await?;
-    typed(false, what, &cluster)
+    typed(false, warning, &cluster)
 }
 
 /// Like `by_name`, for a caller that already knows the cluster's name. Skips the prompt if `yes` is
 /// set.
-pub fn typed(yes: bool, what: &str, name: &str) -> Result<(), Failure> {
+pub fn typed(yes: bool, warning: &str, name: &str) -> Result<(), Failure> {
     if yes {
         return Ok(());
     }
-    let question = format!("{what}\nType the cluster name ({name}) to confirm: ");
-    if answer(&question)? == name && !name.is_empty() {
+    let question = format!("{warning}\nType the cluster name ({name}) to confirm: ");
+    if prompt(&question)? == name && !name.is_empty() {
         return Ok(());
     }
     Err(Failure::NotConfirmed(
@@ -46,15 +46,15 @@ pub fn typed(yes: bool, what: &str, name: &str) -> Result<(), Failure> {
 }
 
 /// Returns an error if stdin is not a terminal and `--yes` was not given.
-pub fn can_ask(session: &Session) -> Result<(), Failure> {
+pub fn require_terminal_or_yes(session: &Session) -> Result<(), Failure> {
     if session.globals.yes {
         Ok(())
     } else {
-        there_is_a_terminal()
+        require_terminal()
     }
 }
 
-fn there_is_a_terminal() -> Result<(), Failure> {
+fn require_terminal() -> Result<(), Failure> {
     if std::io::stdin().is_terminal() {
         return Ok(());
     }
@@ -62,10 +62,10 @@ fn there_is_a_terminal() -> Result<(), Failure> {
     Err(Failure::NotConfirmed(why.to_owned()))
 }
 
-fn answer(question: &str) -> Result<String, Failure> {
+fn prompt(question: &str) -> Result<String, Failure> {
     // Without a terminal, still print the question so that the user sees what `--yes` would
     // confirm.
-    there_is_a_terminal().inspect_err(|_| note!("{}", question.trim_end_matches(" [y/N] ")))?;
+    require_terminal().inspect_err(|_| note!("{}", question.trim_end_matches(" [y/N] ")))?;
     // Read the reply even if stderr is closed.
     let _ = write!(std::io::stderr(), "{question}");
     let mut line = String::new();

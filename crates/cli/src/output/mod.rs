@@ -39,10 +39,10 @@ const GAP: usize = 2;
 const LAST_COLUMN_MIN: usize = 18;
 
 /// Prints `list` as a table, or `response` as JSON or YAML. `-o name` prints the first column.
-pub fn rows<T>(format: Format, whole: &impl Serialize, list: &[T], columns: &[Column<T>]) {
+pub fn print_rows<T>(format: Format, response: &impl Serialize, list: &[T], columns: &[Column<T>]) {
     match format {
-        Format::Json | Format::Yaml => document(format, whole),
-        Format::Name => list.iter().for_each(|row| name(row, columns)),
+        Format::Json | Format::Yaml => print_document(format, response),
+        Format::Name => list.iter().for_each(|row| print_name(row, columns)),
         Format::Table => line(&table(list, columns)),
     }
 }
@@ -56,9 +56,9 @@ fn table<T>(list: &[T], columns: &[Column<T>]) -> String {
         let cells = list.iter().map(|row| cell(row).chars().count());
         cells.fold(heading.len(), usize::max) + GAP
     };
-    let taken = others.iter().map(width).sum::<usize>() + GAP;
-    let left = WIDTH.saturating_sub(taken).max(LAST_COLUMN_MIN);
-    let mut table = plain();
+    let used = others.iter().map(width).sum::<usize>() + GAP;
+    let left = WIDTH.saturating_sub(used).max(LAST_COLUMN_MIN);
+    let mut table = borderless_table();
     table.set_header(columns.iter().map(|(heading, _)| *heading));
     for row in list {
         let text = last(row);
@@ -74,14 +74,14 @@ fn table<T>(list: &[T], columns: &[Column<T>]) -> String {
 
 /// Prints one object with a line per non-null field, or `response` as JSON or YAML. `-o name`
 /// prints the first field.
-pub fn fields<T>(format: Format, whole: &impl Serialize, one: &T, columns: &[Column<T>]) {
+pub fn print_fields<T>(format: Format, response: &impl Serialize, item: &T, columns: &[Column<T>]) {
     match format {
-        Format::Json | Format::Yaml => document(format, whole),
-        Format::Name => name(one, columns),
+        Format::Json | Format::Yaml => print_document(format, response),
+        Format::Name => print_name(item, columns),
         Format::Table => {
-            let mut table = plain();
+            let mut table = borderless_table();
             for (heading, cell) in columns {
-                let text = cell(one);
+                let text = cell(item);
                 if text != "-" {
                     let lines = text.lines().flat_map(|line| wrapped(line, FIELD_WIDTH, ""));
                     table.add_row([(*heading).to_owned(), lines.collect::<Vec<_>>().join("\n")]);
@@ -92,13 +92,13 @@ pub fn fields<T>(format: Format, whole: &impl Serialize, one: &T, columns: &[Col
     }
 }
 
-fn plain() -> Table {
+fn borderless_table() -> Table {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     table
 }
 
-fn name<T>(row: &T, columns: &[Column<T>]) {
+fn print_name<T>(row: &T, columns: &[Column<T>]) {
     line(
         &columns
             .first()
@@ -106,17 +106,17 @@ fn name<T>(row: &T, columns: &[Column<T>]) {
     );
 }
 
-pub fn value(whole: &impl Serialize) -> Value {
-    serde_json::to_value(whole).unwrap_or_default()
+pub fn value(response: &impl Serialize) -> Value {
+    serde_json::to_value(response).unwrap_or_default()
 }
 
 /// Prints a response as JSON or YAML, in the API's success envelope.
-pub fn document(format: Format, whole: &impl Serialize) {
-    let whole = Success::new(whole);
+pub fn print_document(format: Format, response: &impl Serialize) {
+    let response = Success::new(response);
     // The response was parsed from JSON, so serializing it cannot fail.
     let text = match format {
-        Format::Yaml => serde_yaml_ng::to_string(&whole).unwrap_or_default(),
-        _ => serde_json::to_string_pretty(&whole).unwrap_or_default(),
+        Format::Yaml => serde_yaml_ng::to_string(&response).unwrap_or_default(),
+        _ => serde_json::to_string_pretty(&response).unwrap_or_default(),
     };
     line(text.trim_end());
 }
@@ -130,15 +130,15 @@ pub fn line(text: &str) {
 /// Formats a value for a table cell: null as `-`, a boolean as `yes` or `no`, and a list with
 /// commas.
 pub fn cell(value: &impl Serialize) -> String {
-    word(&serde_json::to_value(value).unwrap_or_default())
+    format_value(&serde_json::to_value(value).unwrap_or_default())
 }
 
-fn word(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),
         Value::Bool(yes) => if *yes { "yes" } else { "no" }.to_owned(),
-        Value::Array(list) => list.iter().map(word).collect::<Vec<_>>().join(", "),
+        Value::Array(list) => list.iter().map(format_value).collect::<Vec<_>>().join(", "),
         other => other.to_string(),
     }
 }
@@ -150,20 +150,20 @@ pub fn size(bytes: &Option<u64>) -> String {
     };
     let units = ["KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64;
-    let mut shown = format!("{bytes} B");
+    let mut text = format!("{bytes} B");
     for unit in units {
         if value < 1_024.0 {
             break;
         }
         value /= 1_024.0;
-        shown = format!("{value:.1} {unit}");
+        text = format!("{value:.1} {unit}");
     }
-    shown
+    text
 }
 
 /// Warns that a response may be stale. A member sets `stale_ms` if it responds from its local state
 /// because no leader is reachable.
-pub fn note_age(stale_ms: Option<u64>) {
+pub fn warn_if_stale(stale_ms: Option<u64>) {
     if let Some(age) = stale_ms {
         note!(
             "warning: no leader is reachable; showing this member's local state, which is {:.1} s old",
@@ -177,10 +177,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sentence_in_a_table_stays_within_a_terminal() {
+    fn last_column_wraps_to_terminal_width() {
         let columns: &[Column<(String, String)>] = columns![(String, String): "NAME" 0, "WHY" 1,];
-        let shown = table(&[("n".repeat(40), "word ".repeat(50))], columns);
-        assert_eq!(shown.matches("word").count(), 50);
-        assert!(shown.lines().all(|line| line.len() <= WIDTH), "{shown}");
+        let text = table(&[("n".repeat(40), "word ".repeat(50))], columns);
+        assert_eq!(text.matches("word").count(), 50);
+        assert!(text.lines().all(|line| line.len() <= WIDTH), "{text}");
     }
 }

@@ -1,8 +1,8 @@
 //! Formats journal records, either as one-line summaries or with all their fields. Sends no
 //! requests.
 
-use aegis_updates_api::journal::{Record, Told};
-use aegis_updates_core::journal::record::who;
+use aegis_updates_api::journal::{RawFact, Record};
+use aegis_updates_core::journal::record::actor_name;
 use comfy_table::{ContentArrangement, Table, presets};
 
 use super::{Column, cell};
@@ -10,28 +10,30 @@ use crate::commands::status::wrapped;
 use crate::output;
 
 /// The width at which output is wrapped.
-const COLUMNS: u16 = 100;
+const TERMINAL_WIDTH: u16 = 100;
 /// Width of the actor column when records are streamed and later names are not known yet. Fits "the
 /// cluster" and most names.
-const WHO_USUAL: usize = 12;
-const WHO_MAX: usize = 24;
+const DEFAULT_ACTOR_WIDTH: usize = 12;
+const MAX_ACTOR_WIDTH: usize = 24;
 
 /// The column that `-o name` prints: each record's position in the journal.
-pub const PLACES: &[Column<Record>] = &[("POSITION", |record| record.place().to_string())];
+pub const PLACES: &[Column<Record>] = &[("POSITION", |record| record.cursor().to_string())];
 
 /// Formats records as aligned lines under a heading.
 pub fn lines(records: &[Record]) -> Vec<String> {
-    let names = records.iter().map(|record| who(&record.actor));
+    let names = records.iter().map(|record| actor_name(&record.actor));
     let width = names.map(|name| name.chars().count()).max();
-    let width = width.unwrap_or_default().clamp("WHO".len(), WHO_MAX);
-    let heading = columns("TIME (UTC)", "WHO", width, "WHAT");
-    let lines = records.iter().map(|record| line_of(record, width));
+    let width = width
+        .unwrap_or_default()
+        .clamp("WHO".len(), MAX_ACTOR_WIDTH);
+    let heading = format_columns("TIME (UTC)", "WHO", width, "WHAT");
+    let lines = records.iter().map(|record| format_line(record, width));
     std::iter::once(heading).chain(lines).collect()
 }
 
 /// Formats a single record, without a heading.
 pub fn line(record: &Record) -> String {
-    line_of(record, WHO_USUAL)
+    format_line(record, DEFAULT_ACTOR_WIDTH)
 }
 
 /// Prints a table of records with their positions and all their fields.
@@ -40,7 +42,7 @@ pub fn whole(records: &[Record]) {
     table
         .load_preset(presets::NOTHING)
         .set_content_arrangement(ContentArrangement::Dynamic)
-        .set_width(COLUMNS)
+        .set_width(TERMINAL_WIDTH)
         .set_header(["POSITION", "TIME (UTC)", "ACTOR", "FACT"]);
     for record in records {
         let reason = record
@@ -48,28 +50,35 @@ pub fn whole(records: &[Record]) {
             .iter()
             .map(|reason| format!(" reason={reason}"));
         let fact = fields(&record.fact) + &reason.collect::<String>();
-        let place = record.place().to_string();
+        let place = record.cursor().to_string();
         table.add_row([place, time(record), record.actor.clone(), fact]);
     }
     output::line(&table.to_string());
 }
 
-fn line_of(record: &Record, width: usize) -> String {
-    columns(&time(record), who(&record.actor), width, &what(record))
+fn format_line(record: &Record, width: usize) -> String {
+    format_columns(
+        &time(record),
+        actor_name(&record.actor),
+        width,
+        &description(record),
+    )
 }
 
-fn columns(time: &str, who: &str, width: usize, what: &str) -> String {
+fn format_columns(time: &str, who: &str, width: usize, description: &str) -> String {
     // Reasons and causes are untrusted text, so replace control characters.
-    let plain = what.chars().map(|c| if c.is_control() { ' ' } else { c });
-    let what = plain.collect::<String>();
-    let before = format!("{time:<19}  {:<width$}  ", cut(who, width));
+    let plain = description
+        .chars()
+        .map(|c| if c.is_control() { ' ' } else { c });
+    let description = plain.collect::<String>();
+    let before = format!("{time:<19}  {:<width$}  ", truncate(who, width));
     let indent = " ".repeat(before.chars().count());
-    let left = usize::from(COLUMNS).saturating_sub(indent.len());
-    let lines = wrapped(&what, left, "");
+    let left = usize::from(TERMINAL_WIDTH).saturating_sub(indent.len());
+    let lines = wrapped(&description, left, "");
     before + &lines.join(&format!("\n{indent}"))
 }
 
-fn cut(text: &str, width: usize) -> String {
+fn truncate(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();
     }
@@ -84,17 +93,17 @@ fn time(record: &Record) -> String {
 
 /// Describes a record's fact and reason. If this CLI has no message for the fact, uses the server's
 /// text, or else the fact's name and fields.
-fn what(record: &Record) -> String {
-    let known = record.fact.known().and_then(|fact| fact.sentence());
-    let said = known.or_else(|| record.told.clone());
-    let said = said.unwrap_or_else(|| fields(&record.fact));
+fn description(record: &Record) -> String {
+    let known = record.fact.to_fact().and_then(|fact| fact.sentence());
+    let text = known.or_else(|| record.told.clone());
+    let text = text.unwrap_or_else(|| fields(&record.fact));
     match &record.reason {
-        Some(reason) if !said.contains(reason) => format!("{said} ({reason})"),
-        _ => said,
+        Some(reason) if !text.contains(reason) => format!("{text} ({reason})"),
+        _ => text,
     }
 }
 
-fn fields(fact: &Told) -> String {
+fn fields(fact: &RawFact) -> String {
     let fields = fact.fields.iter().filter(|(_, value)| !value.is_null());
     let fields = fields.map(|(name, value)| format!(" {name}={}", cell(value)));
     fact.name.clone() + &fields.collect::<String>()
@@ -124,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn journal_night_a_record_is_one_line_of_a_terminal_with_the_person() {
+    fn record_line_shows_actor_and_fits_terminal() {
         let revoked = json!({ "fact": "token_revoked", "id": "ci" });
         let by = |actor, reason| line(&record(actor, reason, revoked.clone()));
         assert_eq!(

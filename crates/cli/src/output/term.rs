@@ -26,7 +26,7 @@ pub fn remark(text: &str) {
 /// for phrases.
 pub fn tell(text: &str) {
     if io::stderr().is_terminal() {
-        remark(&fitted(text))
+        remark(&wrap_message(text))
     } else {
         remark(text)
     }
@@ -34,7 +34,7 @@ pub fn tell(text: &str) {
 
 /// Wraps text to `WIDTH`. Commands stay on one line so that they can be copied: a line that starts
 /// with `aegis-updates` and text in backticks are never split.
-fn fitted(text: &str) -> String {
+fn wrap_message(text: &str) -> String {
     const GLUE: &str = "\0";
     let fit = |line: &str| {
         if line.trim_start().starts_with("aegis-updates ") {
@@ -70,9 +70,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_sentence_is_broken_beside_its_command() {
+    fn wrapping_keeps_commands_on_one_line() {
         let (words, command) = ("word ".repeat(18), "`aegis-updates plan cancel p-1`");
         let broken = format!("{}\n    {command} ends it", words.trim_end());
-        assert_eq!(fitted(&format!("{words}{command} ends it")), broken);
+        assert_eq!(wrap_message(&format!("{words}{command} ends it")), broken);
     }
 }

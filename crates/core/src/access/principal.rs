@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_acts_as_a_node_but_a_node() {
+    fn only_node_role_includes_node() {
         for role in Role::ALL {
             assert_eq!(role.includes(Role::Node), role == Role::Node);
             assert!(role.includes(role));

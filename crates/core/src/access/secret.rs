@@ -74,15 +74,15 @@ impl FromStr for JoinTicket {
     type Err = MalformedTicket;
 
     fn from_str(text: &str) -> Result<Self, MalformedTicket> {
-        let inside = text.trim().strip_prefix(JOIN_PREFIX);
-        let mut parts = inside.ok_or(MalformedTicket)?.splitn(3, '.');
+        let body = text.trim().strip_prefix(JOIN_PREFIX);
+        let mut parts = body.ok_or(MalformedTicket)?.splitn(3, '.');
         let mut digest = || parts.next()?.parse().ok();
         let secret = digest().ok_or(MalformedTicket)?;
         let ca_fingerprint = digest().ok_or(MalformedTicket)?;
         let rest = parts.next().ok_or(MalformedTicket)?;
-        let rooted = rest.split_once('.');
-        let rooted = rooted.and_then(|(root, peer)| Some((root.parse().ok()?, peer)));
-        let (releases, peer) = match rooted {
+        let with_root = rest.split_once('.');
+        let with_root = with_root.and_then(|(root, peer)| Some((root.parse().ok()?, peer)));
+        let (releases, peer) = match with_root {
             Some((root, peer)) => (Some(root), peer),
             None => (None, rest),
         };
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_is_read_back_and_nothing_else_is() {
+    fn join_ticket_round_trips_and_rejects_malformed_text() {
         let mut ticket = JoinTicket {
             secret: Digest::of(b"secret"),
             ca_fingerprint: Digest::of(b"ca"),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_do_not_print_themselves() {
+    fn debug_output_hides_secret() {
         let secret = Secret::from_random([7; 32]);
         assert!(!format!("{secret:?}").contains("0707"));
         assert_ne!(secret.hash(), Secret::from_random([8; 32]).hash());

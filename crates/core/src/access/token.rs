@@ -16,9 +16,9 @@ pub struct Token {
     pub expires_wall_ms: u64,
     pub revoked: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub made: Option<Act>,
+    pub made: Option<TokenEvent>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ended: Option<Act>,
+    pub ended: Option<TokenEvent>,
     /// The public key that verifies the holder's signatures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Base64>,
@@ -26,7 +26,7 @@ pub struct Token {
 
 /// Who created or revoked a token, and when.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Act {
+pub struct TokenEvent {
     pub by: String,
     pub wall_ms: u64,
 }
@@ -40,11 +40,11 @@ pub enum Permission {
 }
 
 /// The ID prefix under which a used join token is retained, so that its host can retry.
-pub const SPENT: &str = "spent/";
+pub const SPENT_PREFIX: &str = "spent/";
 
 impl Token {
     pub fn is_spent(&self) -> bool {
-        self.id.starts_with(SPENT)
+        self.id.starts_with(SPENT_PREFIX)
     }
 
     pub const fn is_valid_at(&self, wall_ms: u64) -> bool {

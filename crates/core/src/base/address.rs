@@ -5,22 +5,28 @@ use url::Url;
 
 /// Returns `url` in a form that is safe to display. Credentials are removed and the query is
 /// replaced with `?…`, because a signed link grants access just as a password does.
-pub fn without_secrets(url: &str) -> String {
+pub fn redact_url(url: &str) -> String {
     let parsed = Url::parse(url).ok();
     let Some(mut shown) = parsed.filter(|url| url.has_host() || url.scheme() == "file") else {
         // Not a usable URL. Keep enough of the text for the user to recognize it.
-        let place = url.split('?').next().unwrap_or_default();
-        return place.rsplit('@').next().unwrap_or_default().to_owned();
+        let before_query = url.split('?').next().unwrap_or_default();
+        return before_query
+            .rsplit('@')
+            .next()
+            .unwrap_or_default()
+            .to_owned();
     };
     // These fail only for URLs that cannot contain credentials.
     let _ = (shown.set_username(""), shown.set_password(None));
     let query = if shown.query().is_some() { "?…" } else { "" };
     // A `#sha256=` fragment holds the expected digest, which is not secret.
-    let what = shown.fragment().filter(|what| what.starts_with("sha256="));
-    let what = what.map(|what| format!("#{what}"));
+    let fragment = shown
+        .fragment()
+        .filter(|fragment| fragment.starts_with("sha256="));
+    let fragment = fragment.map(|fragment| format!("#{fragment}"));
     shown.set_query(None);
     shown.set_fragment(None);
-    format!("{shown}{query}{}", what.unwrap_or_default())
+    format!("{shown}{query}{}", fragment.unwrap_or_default())
 }
 
 /// Returns the host of a `host:port` address, without the brackets of an IPv6 address.
@@ -45,7 +51,7 @@ mod tests {
             ("admin:horse@db", "db"),
             ("db.example/a?token=horse", "db.example/a"),
         ] {
-            assert_eq!(without_secrets(url), shown);
+            assert_eq!(redact_url(url), shown);
         }
     }
 }

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pasted_digest_is_taken_as_people_have_it() {
+    fn parse_lenient_accepts_common_formats() {
         let digest = Digest::of(b"aegis");
         let digits = digest.to_string();
         for good in [

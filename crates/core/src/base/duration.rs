@@ -66,22 +66,22 @@ impl fmt::Display for Millis {
 
 /// Formats a duration for messages, using at most two units: `4 s`, `1 min 20 s`, `2 h 5 min`, `3
 /// d`.
-pub fn told(ms: u64) -> String {
+pub fn format_duration(ms: u64) -> String {
     let seconds = ms / 1_000;
     let units = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];
     let Some(first) = units.iter().position(|(size, _)| seconds >= *size) else {
         return "0 s".to_owned();
     };
-    let mut left = seconds;
-    let mut words = Vec::new();
+    let mut remaining = seconds;
+    let mut parts = Vec::new();
     for (size, unit) in units.iter().skip(first).take(2) {
-        let count = left / size;
-        left %= size;
+        let count = remaining / size;
+        remaining %= size;
         if count > 0 {
-            words.push(format!("{count} {unit}"));
+            parts.push(format!("{count} {unit}"));
         }
     }
-    words.join(" ")
+    parts.join(" ")
 }
 
 impl fmt::Display for MalformedDuration {
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_are_told_two_units_at_most() {
+    fn format_duration_uses_at_most_two_units() {
         let cases = [
             (400, "0 s"),
             (4_900, "4 s"),
@@ -119,12 +119,12 @@ mod tests {
             (90_061_000, "1 d 1 h"),
         ];
         for (ms, text) in cases {
-            assert_eq!(told(ms), text);
+            assert_eq!(format_duration(ms), text);
         }
     }
 
     #[test]
-    fn what_is_printed_is_read_back() {
+    fn display_and_parse_round_trip() {
         for ms in [
             0,
             1,

@@ -75,11 +75,13 @@ impl FromStr for NodeName {
     type Err = MalformedName;
 
     fn from_str(text: &str) -> Result<Self, MalformedName> {
-        let plain = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+        let is_alphanumeric = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
         let bytes = text.as_bytes();
         let well_formed = bytes.len() <= NAME_LENGTH_MAX
-            && bytes.first().is_some_and(plain)
-            && bytes.iter().all(|byte| plain(byte) || *byte == b'-');
+            && bytes.first().is_some_and(is_alphanumeric)
+            && bytes
+                .iter()
+                .all(|byte| is_alphanumeric(byte) || *byte == b'-');
         if well_formed {
             Ok(Self(text.into()))
         } else {

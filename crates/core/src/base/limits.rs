@@ -37,7 +37,7 @@ pub const QUORUM_LOSS_GRACE: Millis = Millis(10_000);
 /// Default time for an operator to intervene before a loss of quorum rolls back every node.
 pub const ROLLBACK_NOTICE: Millis = Millis(10_000);
 /// The maximum age of the health probe on which a host bases the rollback of an unhealthy node.
-pub const LOOK_AGE_MAX: Millis = Millis(1_000);
+pub const PROBE_AGE_MAX: Millis = Millis(1_000);
 /// Default for how long a plan waits for an unreachable host. A reboot takes three to five minutes.
 pub const UNREACHABLE_AFTER: Millis = Millis(300_000);
 /// Attempts at a leadership transfer. Three distinguish a slow voter from one that cannot take
@@ -62,7 +62,7 @@ pub const SNAPSHOT_WAIT_MAX: Millis = Millis::seconds(300);
 pub const DATABASE_BACKUP_MAX: Millis = Millis::seconds(20 * 60);
 /// How far back the replacement of an administrator undoes that administrator's token changes.
 /// Approvers may need days to agree on a replacement, and earlier changes are not in dispute.
-pub const OBJECTION_MAX: Millis = Millis::seconds(7 * 86_400);
+pub const ADMIN_UNDO_WINDOW: Millis = Millis::seconds(7 * 86_400);
 /// Default number of identity epochs between automatic state snapshots. A snapshot takes
 /// milliseconds and lets old state be pruned.
 pub const SNAPSHOT_EVERY: u64 = 100;
@@ -82,7 +82,7 @@ pub const RECENT_PLANS_KEPT: usize = 50;
 pub const SNAPSHOT_EVERY_PLANS: u64 = 50;
 /// The most cache keys with their own minimum epoch. Beyond this, the lowest are merged into one
 /// minimum for all keys. That may refetch valid values, but never serves stale ones.
-pub const FLOORS_MAX: usize = 10_000;
+pub const CACHE_FLOORS_MAX: usize = 10_000;
 pub const CACHE_KEY_LENGTH_MAX: usize = 255;
 /// How long an approval is valid: long enough to span a weekend, but not to start a forgotten plan.
 pub const APPROVAL_TTL: Millis = Millis::seconds(4 * 86_400);
@@ -90,7 +90,7 @@ pub const APPROVAL_TTL: Millis = Millis::seconds(4 * 86_400);
 pub const REQUEST_KEYS_MAX: usize = 10_000;
 /// The most idempotency keys per principal. This is more than an operator or a script uses in a
 /// day.
-pub const REQUEST_KEYS_OF_ONE_MAX: usize = 2_000;
+pub const REQUEST_KEYS_PER_PRINCIPAL_MAX: usize = 2_000;
 pub const REQUEST_KEY_LENGTH_MAX: usize = 255;
 pub const REQUEST_KEY_TTL: Millis = Millis::seconds(86_400);
 pub const REASON_LENGTH_MAX: usize = 1_000;

@@ -9,7 +9,7 @@ use super::limits::NESTING_MAX;
 
 /// Initial buffer capacity that fits most state rows, journal records and log entries. A buffer
 /// that starts empty is reallocated six times before it reaches this size.
-pub const USUAL_BYTES: usize = 1_000;
+pub const INITIAL_CAPACITY: usize = 1_000;
 
 /// Decodes `bytes`, rejecting values nested deeper than `NESTING_MAX`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
@@ -25,14 +25,14 @@ mod tests {
     use super::decode;
 
     /// Encodes `depth` nested arrays: `[[[…]]]`.
-    fn nested(deep: usize) -> Vec<u8> {
-        let mut bytes = vec![0x91; deep];
+    fn nested(depth: usize) -> Vec<u8> {
+        let mut bytes = vec![0x91; depth];
         bytes.push(0xc0);
         bytes
     }
 
     #[test]
-    fn what_is_nested_without_end_is_an_error_and_not_the_end() {
+    fn deep_nesting_is_rejected_without_stack_overflow() {
         assert!(decode::<IgnoredAny>(&nested(50)).is_ok());
         assert!(decode::<IgnoredAny>(&nested(1_000_000)).is_err());
     }

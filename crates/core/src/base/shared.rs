@@ -30,14 +30,14 @@ type AllRows<'a, K, V> = iter::FlatMap<
     Rows<'a, K, V>,
     fn(&'a Arc<Group<K, V>>) -> Rows<'a, K, V>,
 >;
-type Each<'a, K, V, T> = iter::Map<Iter<'a, K, V>, fn((&'a K, &'a V)) -> T>;
+type MappedIter<'a, K, V, T> = iter::Map<Iter<'a, K, V>, fn((&'a K, &'a V)) -> T>;
 type RowsMut<'a, K, V> = slice::IterMut<'a, Row<K, V>>;
 type AllRowsMut<'a, K, V> = iter::FlatMap<
     slice::IterMut<'a, Arc<Group<K, V>>>,
     RowsMut<'a, K, V>,
     fn(&'a mut Arc<Group<K, V>>) -> RowsMut<'a, K, V>,
 >;
-type EachMut<'a, K, V> =
+type IterMut<'a, K, V> =
     iter::Map<AllRowsMut<'a, K, V>, fn(&'a mut Row<K, V>) -> (&'a K, &'a mut V)>;
 
 impl<K, V> Map<K, V> {
@@ -53,21 +53,25 @@ impl<K, V> Map<K, V> {
         Iter(self.0.iter().flat_map(|group| group.iter()))
     }
 
-    pub fn keys(&self) -> Each<'_, K, V, &K> {
+    pub fn keys(&self) -> MappedIter<'_, K, V, &K> {
         self.iter().map(|(key, _)| key)
     }
 
-    pub fn values(&self) -> Each<'_, K, V, &V> {
+    pub fn values(&self) -> MappedIter<'_, K, V, &V> {
         self.iter().map(|(_, value)| value)
     }
 
     /// Returns, in key order, every row that may differ from `copy`. Shared groups are skipped, and
     /// swapping the two maps skips the same rows.
     pub fn unshared<'a>(&'a self, copy: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
-        let mut theirs = copy.0.iter();
+        let mut other_groups = copy.0.iter();
         self.0
             .iter()
-            .filter(move |group| !theirs.next().is_some_and(|other| Arc::ptr_eq(group, other)))
+            .filter(move |group| {
+                !other_groups
+                    .next()
+                    .is_some_and(|other| Arc::ptr_eq(group, other))
+            })
             .flat_map(|group| group.iter().map(|row| (&row.0, &row.1)))
     }
 
@@ -97,7 +101,7 @@ impl<K: Ord, V> Map<K, V> {
         &'a self,
         other: &'a Map<K, W>,
     ) -> impl Iterator<Item = (&'a K, &'a V, &'a W)> {
-        let mut other = in_order(other);
+        let mut other = sorted_lookup(other);
         self.iter()
             .filter_map(move |(key, value)| Some((key, value, other(key)?)))
     }
@@ -107,11 +111,14 @@ impl<K: Ord, V> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let begins_before = |group: &Arc<Group<K, V>>| {
+        let starts_at_or_before = |group: &Arc<Group<K, V>>| {
             let first = group.first();
             first.is_some_and(|row| row.0.borrow() <= key)
         };
-        let group = self.0.partition_point(begins_before).saturating_sub(1);
+        let group = self
+            .0
+            .partition_point(starts_at_or_before)
+            .saturating_sub(1);
         let Some(rows) = self.0.get(group) else {
             return Err((0, 0));
         };
@@ -134,7 +141,7 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
     }
 
     /// Iterates over mutable values. Each shared row that the iterator visits is copied.
-    pub fn iter_mut(&mut self) -> EachMut<'_, K, V> {
+    pub fn iter_mut(&mut self) -> IterMut<'_, K, V> {
         let groups = Arc::make_mut(&mut self.0).iter_mut();
         let rows: AllRowsMut<'_, K, V> = groups.flat_map(|group| Arc::make_mut(group).iter_mut());
         rows.map(|row| {
@@ -154,10 +161,10 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
         let groups = Arc::make_mut(&mut self.0);
         let (group, at) = match found {
             Ok((group, at)) => {
-                let known = Arc::make_mut(groups.get_mut(group)?).get_mut(at)?;
-                return Some(Arc::unwrap_or_clone(std::mem::replace(known, row)).1);
+                let existing = Arc::make_mut(groups.get_mut(group)?).get_mut(at)?;
+                return Some(Arc::unwrap_or_clone(std::mem::replace(existing, row)).1);
             }
-            Err(place) => place,
+            Err(position) => position,
         };
         let Some(rows) = groups.get_mut(group) else {
             groups.push(Arc::new(vec![row]));
@@ -209,7 +216,7 @@ impl<K, V> DoubleEndedIterator for Iter<'_, K, V> {
 
 /// Returns a lookup function over sorted `rows`, which must be called with ascending keys. All
 /// lookups together take one pass, instead of one search each.
-pub fn in_order<'a, K: Ord + 'a, V>(
+pub fn sorted_lookup<'a, K: Ord + 'a, V>(
     rows: impl IntoIterator<Item = (&'a K, V)>,
 ) -> impl FnMut(&K) -> Option<V> {
     let mut rows = rows.into_iter().peekable();
@@ -308,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_join_has_the_keys_of_both() {
+    fn join_yields_common_keys() {
         let every = |step| {
             (0..600)
                 .step_by(step)
@@ -324,19 +331,19 @@ mod tests {
 
     #[test]
     fn one_change_leaves_one_group_unshared() {
-        let before = thousand();
+        let before = thousand_rows();
         let mut now = before.clone();
         now.remove(&500);
-        let had: Vec<_> = before.unshared(&now).collect();
-        assert!(had.len() <= GROUP_MAX && had.iter().any(|row| *row.0 == 500));
+        let unshared_rows: Vec<_> = before.unshared(&now).collect();
+        assert!(unshared_rows.len() <= GROUP_MAX && unshared_rows.iter().any(|row| *row.0 == 500));
         assert!(
             now.unshared(&before)
-                .eq(had.into_iter().filter(|row| *row.0 != 500))
+                .eq(unshared_rows.into_iter().filter(|row| *row.0 != 500))
         );
     }
 
     /// Builds a map of a thousand rows, inserted alternately from both ends.
-    fn thousand() -> Map<u64, String> {
+    fn thousand_rows() -> Map<u64, String> {
         let both_ends = (0..500).flat_map(|number| [number, 999 - number]);
         both_ends
             .map(|number| (number, number.to_string()))
@@ -344,27 +351,27 @@ mod tests {
     }
 
     #[test]
-    fn it_does_what_the_standard_map_does() {
-        let mut map = thousand();
-        let mut known: BTreeMap<u64, String> = (0..1_000).map(|n| (n, n.to_string())).collect();
+    fn operations_match_btree_map() {
+        let mut map = thousand_rows();
+        let mut existing: BTreeMap<u64, String> = (0..1_000).map(|n| (n, n.to_string())).collect();
         // 7 is coprime to 1,500, so this visits every number once.
-        for number in (0..1_500).map(|turn| turn * 7 % 1_500) {
+        for number in (0..1_500).map(|index| index * 7 % 1_500) {
             match number % 3 {
-                0 => assert_eq!(map.remove(&number), known.remove(&number)),
+                0 => assert_eq!(map.remove(&number), existing.remove(&number)),
                 1 => {
                     let new = format!("new {number}");
-                    let before = known.insert(number, new.clone());
+                    let before = existing.insert(number, new.clone());
                     assert_eq!(map.insert(number, new), before);
                 }
-                _ => assert_eq!(map.get_mut(&number), known.get_mut(&number)),
+                _ => assert_eq!(map.get_mut(&number), existing.get_mut(&number)),
             }
         }
-        assert!(map.iter().eq(known.iter()));
-        assert!(map.values().rev().eq(known.values().rev()));
-        assert_eq!((map.len(), map.is_empty()), (known.len(), false));
+        assert!(map.iter().eq(existing.iter()));
+        assert!(map.values().rev().eq(existing.values().rev()));
+        assert_eq!((map.len(), map.is_empty()), (existing.len(), false));
         assert!(map.0.iter().all(|group| !group.is_empty()));
         let text = serde_json::to_string(&map).unwrap();
-        assert_eq!(text, serde_json::to_string(&known).unwrap());
+        assert_eq!(text, serde_json::to_string(&existing).unwrap());
         assert_eq!(
             serde_json::from_str::<Map<u64, String>>(&text).unwrap(),
             map
@@ -372,13 +379,13 @@ mod tests {
     }
 
     #[test]
-    fn a_change_leaves_a_copy_alone_and_copies_one_row() {
-        let copy = thousand();
+    fn write_copies_one_row_and_preserves_clones() {
+        let copy = thousand_rows();
         let mut map = copy.clone();
         map.get_mut(&500).unwrap().push('!');
         assert_eq!((&*copy[&500], &*map[&500]), ("500", "500!"));
-        let apart = |number: &u64| !std::ptr::eq(&copy[number], &map[number]);
-        let apart: Vec<_> = (0..1_000).filter(apart).collect();
-        assert_eq!(apart, [500]);
+        let copied = |number: &u64| !std::ptr::eq(&copy[number], &map[number]);
+        let copied: Vec<_> = (0..1_000).filter(copied).collect();
+        assert_eq!(copied, [500]);
     }
 }

@@ -44,7 +44,7 @@ pub use serde_as_text;
 
 /// Joins names with commas. A list of more than seven is shortened to the first five and "and N
 /// more".
-pub fn few(names: &[impl std::borrow::Borrow<str>]) -> String {
+pub fn format_names(names: &[impl std::borrow::Borrow<str>]) -> String {
     match names.split_at_checked(5) {
         Some((first, more)) if more.len() > 2 => {
             format!("{} and {} more", first.join(", "), more.len())

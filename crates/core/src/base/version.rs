@@ -87,15 +87,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_outside_is_said_with_the_way_out() {
-        let some = Supported {
+    fn unsupported_version_error_names_the_remedy() {
+        let supported = Supported {
             oldest: Cluster(2),
             newest: Cluster(3),
         };
-        assert!(some.check(Cluster(2)).is_ok() && some.check(Cluster(3)).is_ok());
-        let newer = some.check(Cluster(4)).unwrap_err();
+        assert!(supported.check(Cluster(2)).is_ok() && supported.check(Cluster(3)).is_ok());
+        let newer = supported.check(Cluster(4)).unwrap_err();
         assert!(newer.contains("version 4") && newer.ends_with("start the newer daemon"));
-        let older = some.check(Cluster(1)).unwrap_err();
+        let older = supported.check(Cluster(1)).unwrap_err();
         assert!(older.contains("2 to 3") && older.ends_with("start the older daemon"));
     }
 }

@@ -8,15 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::decide::decide;
-use super::rollout::{is_heard, silent};
-use super::wait::FORWARD;
+use super::rollout::{is_reachable, unreachable_wait};
+use super::wait::ROLL_FORWARD_COMMAND;
 use super::waiting::{self, Help, Wait, WaitKind};
 use super::{authority, one_version, unattended};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::limits::HEALTH_AGE_MAX;
 use crate::base::numbers::majority;
-use crate::base::text::few;
+use crate::base::text::format_names;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host, Sample};
 use crate::plans::gates::Gate;
@@ -30,58 +30,69 @@ use crate::state_machine::commands::plan::restore_backups::failed_restore;
 use crate::state_machine::commands::plan::roll_back_plan::newest_update;
 use crate::state_machine::commands::release::{leave_revoked, roll_newest};
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::starting::apart;
+use crate::state_machine::starting::check_no_conflict;
 use crate::state_machine::state::State;
 use crate::state_machine::{approvals, held, no_return, preconditions};
 
 /// Returns everything that the cluster is waiting for or that needs an operator, most urgent first.
 pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
-    let mut waits = in_turn(state, view, decide(state, view).waits);
-    if !view.leads {
+    let mut waits = deduplicate_waits(state, view, decide(state, view).waits);
+    if !view.is_leader {
         return waits;
     }
     let waiting = |plan: &&Plan| plan.status == Status::Pending;
     let plans = state.plans.open().filter(waiting);
-    waits.extend(plans.map(|plan| pending(state, plan)));
+    waits.extend(plans.map(|plan| pending_plan_wait(state, plan)));
     // Use a set, because there may be a thousand nodes.
-    let said: BTreeSet<String> = waits.iter().flat_map(whom).map(str::to_owned).collect();
+    let reported: BTreeSet<String> = waits
+        .iter()
+        .flat_map(mentioned_names)
+        .map(str::to_owned)
+        .collect();
     let nodes = state.nodes.values();
-    let nodes = nodes.filter(|node| !said.contains(node.name.as_str()));
-    waits.extend(nodes.filter_map(|node| of_node(state, view, node)));
+    let nodes = nodes.filter(|node| !reported.contains(node.name.as_str()));
+    waits.extend(nodes.filter_map(|node| node_wait(state, view, node)));
     waits.extend(authority::wait(state, view));
-    waits.extend(state.snapshots.open().filter_map(backups));
-    waits.extend(other_records(state));
-    waits.extend(revoked(state, view));
-    waits.extend(disputed(state));
-    waits.extend(mixed(state, view));
-    waits.extend(released(state, view));
-    waits.extend(configured(state, view));
-    waits.extend(watched(state));
-    waits.extend(state.head.replacements.iter().map(waiting::replacement));
+    waits.extend(state.snapshots.open().filter_map(backup_wait));
+    waits.extend(diverged_state_waits(state));
+    waits.extend(revoked_release_waits(state, view));
+    waits.extend(disputed_release_waits(state));
+    waits.extend(mixed_versions_wait(state, view));
+    waits.extend(new_release_wait(state, view));
+    waits.extend(settings_wait(state, view));
+    waits.extend(observe_only_wait(state));
+    waits.extend(
+        state
+            .head
+            .replacements
+            .iter()
+            .map(waiting::admin_replacement),
+    );
     waits.extend(
         held::hold(state)
             .err()
             .map(|held| waiting::held(&held.detail)),
     );
-    waits.extend(two_nodes(state));
-    no_way_back(state, &mut waits);
-    restoring(state, &mut waits);
-    with_those_that_are_left(state, view, &mut waits);
+    waits.extend(two_node_wait(state));
+    apply_no_return(state, &mut waits);
+    suggest_restore(state, &mut waits);
+    add_degraded_flags(state, view, &mut waits);
     waits.sort_by_key(|wait| wait.kind);
     waits
 }
 
 /// Adds a notice for each active irreversible plan. Past the point of no return, it also removes
 /// rollback suggestions, which would be rejected.
-fn no_way_back(state: &State, waits: &mut Vec<Wait>) {
+fn apply_no_return(state: &State, waits: &mut Vec<Wait>) {
     for plan in state.live_plans().filter(|plan| plan.is_irreversible()) {
         if plan.past_no_return {
-            let back = [
+            let rollback_commands = [
                 "aegis-updates rollback".to_owned(),
                 format!("aegis-updates rollback {}", plan.id),
             ];
             for wait in waits.iter_mut() {
-                wait.help.retain(|help| !back.contains(&help.command));
+                wait.help
+                    .retain(|help| !rollback_commands.contains(&help.command));
             }
         }
         waits.push(waiting::no_return(plan));
@@ -90,13 +101,13 @@ fn no_way_back(state: &State, waits: &mut Vec<Wait>) {
 
 /// Suggests restoring the database backups after a point of no return, or retrying a restore that
 /// failed.
-fn restoring(state: &State, waits: &mut [Wait]) {
+fn suggest_restore(state: &State, waits: &mut [Wait]) {
     let help = |when: &str, plan| Help {
         when: when.to_owned(),
         command: format!("aegis-updates rollback {plan} --restore"),
     };
-    let at_rest = state.nodes.values().filter(|_| state.live_plan().is_none());
-    let failed = at_rest
+    let idle_nodes = state.nodes.values().filter(|_| state.live_plan().is_none());
+    let failed = idle_nodes
         .filter_map(|node| Some((node, failed_restore(state, node)?)))
         .next();
     let newest = newest_update(state)
@@ -126,9 +137,9 @@ fn restoring(state: &State, waits: &mut [Wait]) {
 
 /// Adds the flags that a suggested roll-forward needs. It is an ordinary update, so the default
 /// checks would block it while several nodes are down.
-fn with_those_that_are_left(state: &State, view: &ClusterView, waits: &mut [Wait]) {
+fn add_degraded_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
     let helps = waits.iter_mut().flat_map(|wait| &mut wait.help);
-    for help in helps.filter(|help| help.command == FORWARD) {
+    for help in helps.filter(|help| help.command == ROLL_FORWARD_COMMAND) {
         let down = view
             .hosts
             .values()
@@ -151,15 +162,15 @@ fn with_those_that_are_left(state: &State, view: &ClusterView, waits: &mut [Wait
 
 /// Returns the names that a wait mentions: its subject and the last argument of each suggested
 /// command.
-fn whom(wait: &Wait) -> impl Iterator<Item = &str> {
-    let helped = wait.help.iter();
-    let helped = helped.filter_map(|help| help.command.split(' ').next_back());
-    wait.subject.as_deref().into_iter().chain(helped)
+fn mentioned_names(wait: &Wait) -> impl Iterator<Item = &str> {
+    let arguments = wait.help.iter();
+    let arguments = arguments.filter_map(|help| help.command.split(' ').next_back());
+    wait.subject.as_deref().into_iter().chain(arguments)
 }
 
 /// Removes redundant waits. While one node is out of service, most checks block the next node for
 /// that same reason.
-fn in_turn(state: &State, view: &ClusterView, mut waits: Vec<Wait>) -> Vec<Wait> {
+fn deduplicate_waits(state: &State, view: &ClusterView, mut waits: Vec<Wait>) -> Vec<Wait> {
     // If the next node is unreachable, replace its blocked checks with a wait that also says what
     // happens next.
     for plan in state.live_plans() {
@@ -169,21 +180,21 @@ fn in_turn(state: &State, view: &ClusterView, mut waits: Vec<Wait>) -> Vec<Wait>
         {
             let next = wait.subject.as_ref().and_then(|name| name.parse().ok());
             let next = next.filter(|name| plan.nodes.contains_key(name));
-            if let Some(name) = next.filter(|name| !is_heard(view, name)) {
-                *wait = silent(state, view, plan, &name);
+            if let Some(name) = next.filter(|name| !is_reachable(view, name)) {
+                *wait = unreachable_wait(state, view, plan, &name);
             }
         }
     }
     let slot = format!("gate_{}", Gate::Slot);
-    let works = waits.iter().filter(|wait| wait.code.starts_with("host_"));
-    let works: BTreeSet<Option<PlanId>> = works.map(|wait| wait.plan).collect();
-    let waits_for_slot = |wait: &&Wait| works.contains(&wait.plan) && wait.code == slot;
-    let later: BTreeSet<Option<String>> = waits
+    let working_plans = waits.iter().filter(|wait| wait.code.starts_with("host_"));
+    let working_plans: BTreeSet<Option<PlanId>> = working_plans.map(|wait| wait.plan).collect();
+    let waits_for_slot = |wait: &&Wait| working_plans.contains(&wait.plan) && wait.code == slot;
+    let queued: BTreeSet<Option<String>> = waits
         .iter()
         .filter(waits_for_slot)
         .map(|wait| wait.subject.clone())
         .collect();
-    waits.retain(|wait| !(wait.code.starts_with("gate_") && later.contains(&wait.subject)));
+    waits.retain(|wait| !(wait.code.starts_with("gate_") && queued.contains(&wait.subject)));
     // Likewise, if another plan holds the slot, report only the slot check.
     let slots = waits
         .iter()
@@ -192,14 +203,14 @@ fn in_turn(state: &State, view: &ClusterView, mut waits: Vec<Wait>) -> Vec<Wait>
     waits.retain(|wait| {
         wait.code == slot || !wait.code.starts_with("gate_") || !slots.contains(&wait.subject)
     });
-    let mut said = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     // One unreachable host can cause several waits. Keep one per subject.
-    waits.retain(|wait| wait.code.starts_with("gate_") || said.insert(wait.subject.clone()));
+    waits.retain(|wait| wait.code.starts_with("gate_") || reported.insert(wait.subject.clone()));
     waits
 }
 
 /// Describes what a plan that has not been executed is waiting for.
-pub fn pending(state: &State, plan: &Plan) -> Wait {
+pub fn pending_plan_wait(state: &State, plan: &Plan) -> Wait {
     if let Err(fenced) = preconditions::epoch_fence(state, plan) {
         let cancel = format!("aegis-updates plan cancel {}", plan.id);
         let wait = Wait::new(
@@ -219,8 +230,8 @@ pub fn pending(state: &State, plan: &Plan) -> Wait {
         }) => waiting::not_approved(plan.id, needed, &by, &missing),
         _ => {
             let all = || state.nodes.keys().cloned().collect();
-            let names = plan.asked_nodes.clone().unwrap_or_else(all);
-            match apart(state, plan.kind, &plan.strategy, &names) {
+            let names = plan.requested_nodes.clone().unwrap_or_else(all);
+            match check_no_conflict(state, plan.kind, &plan.strategy, &names) {
                 Err(Refusal::PlanLive { plan: live }) => waiting::behind(plan.id, live),
                 _ => waiting::not_executed(plan.id),
             }
@@ -229,13 +240,14 @@ pub fn pending(state: &State, plan: &Plan) -> Wait {
 }
 
 /// Returns the node's most serious problem, if it has one.
-fn of_node(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
+fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     let name = &node.name;
     let host = view.hosts.get(name)?;
-    let Some(sample) = host.fresh() else {
+    let Some(sample) = host.fresh_sample() else {
         // A newly elected leader has no samples yet, so allow time for them to arrive.
-        let silent = host.silent_for > HEALTH_AGE_MAX;
-        return silent.then(|| waiting::daemon_silent(name, host.probed).since(host.silent_for.0));
+        let silent = host.unreachable_for > HEALTH_AGE_MAX;
+        return silent
+            .then(|| waiting::daemon_unreachable(name, host.probed).since(host.unreachable_for.0));
     };
     if !sample.healthy {
         return Some(down(state, view, node, host, sample));
@@ -246,8 +258,8 @@ fn of_node(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     if let Some(what) = &sample.remarks.trouble {
         return Some(waiting::host_trouble(name, what));
     }
-    let kept_away = sample.drained || !sample.ready;
-    kept_away.then(|| waiting::out_of_balancer(name))
+    let is_out_of_rotation = sample.drained || !sample.ready;
+    is_out_of_rotation.then(|| waiting::out_of_rotation(name))
 }
 
 fn down(state: &State, view: &ClusterView, node: &Node, host: &Host, sample: &Sample) -> Wait {
@@ -265,7 +277,7 @@ fn down(state: &State, view: &ClusterView, node: &Node, host: &Host, sample: &Sa
         }],
         Some(_) => Vec::new(),
         None if sample.remarks.trouble.is_some() => Vec::new(),
-        None => one_version::helps(state, &runs(state, view), Some(&node.name)),
+        None => one_version::suggest(state, &running_digests(state, view), Some(&node.name)),
     };
     // The release is not necessarily the cause of the failure.
     releases.into_iter().fold(wait, |wait, help| {
@@ -275,12 +287,12 @@ fn down(state: &State, view: &ClusterView, node: &Node, host: &Host, sample: &Sa
 }
 
 /// Returns the warnings to show an operator before a plan starts.
-pub fn cautions(state: &State, view: &ClusterView) -> Vec<String> {
-    let of_nodes = state
+pub fn start_warnings(state: &State, view: &ClusterView) -> Vec<String> {
+    let node_waits = state
         .nodes
         .values()
-        .filter_map(|node| of_node(state, view, node));
-    let pressing = of_nodes.filter(|wait| wait.kind == WaitKind::NeedsPerson);
+        .filter_map(|node| node_wait(state, view, node));
+    let urgent = node_waits.filter(|wait| wait.kind == WaitKind::NeedsPerson);
     let approvers = match approvals::needed(state) {
         0 => None,
         1 => Some("the plan needs one approval from another approver to start".to_owned()),
@@ -288,19 +300,19 @@ pub fn cautions(state: &State, view: &ClusterView) -> Vec<String> {
             "the plan needs {more} approvals from other approvers to start"
         )),
     };
-    let of_nodes = pressing.map(|wait| wait.detail);
+    let node_waits = urgent.map(|wait| wait.detail);
     let settings = changed_settings(state, view)
         .map(|(name, how)| format!("{name} will restart with changed settings: {how}"));
-    let all = approvers.into_iter().chain(of_nodes);
+    let all = approvers.into_iter().chain(node_waits);
     all.chain(settings).collect()
 }
 
 /// Reports databases whose configured settings have changed since they were started.
-fn configured(state: &State, view: &ClusterView) -> Option<Wait> {
+fn settings_wait(state: &State, view: &ClusterView) -> Option<Wait> {
     let changed = changed_settings(state, view).map(|(name, _)| name.as_str());
     let changed: Vec<&str> = changed.collect();
-    let is_said = !changed.is_empty() && state.live_plan().is_none();
-    is_said.then(|| waiting::new_settings(&changed))
+    let should_report = !changed.is_empty() && state.live_plan().is_none();
+    should_report.then(|| waiting::new_settings(&changed))
 }
 
 fn changed_settings<'a>(
@@ -308,40 +320,40 @@ fn changed_settings<'a>(
     view: &'a ClusterView,
 ) -> impl Iterator<Item = (&'a NodeName, &'a str)> {
     state.nodes.keys().filter_map(|name| {
-        let sample = view.hosts.get(name).and_then(Host::fresh)?;
+        let sample = view.hosts.get(name).and_then(Host::fresh_sample)?;
         Some((name, sample.remarks.pending.as_deref()?))
     })
 }
 
 /// Reports nodes that run different binaries while no plan is active.
-fn mixed(state: &State, view: &ClusterView) -> Option<Wait> {
-    let runs = runs(state, view);
+fn mixed_versions_wait(state: &State, view: &ClusterView) -> Option<Wait> {
+    let running_digests = running_digests(state, view);
     let mut versions: BTreeMap<Digest, Vec<&str>> = BTreeMap::new();
-    for (name, digest) in &runs {
+    for (name, digest) in &running_digests {
         versions.entry(*digest).or_default().push(name.as_str());
     }
     if versions.len() < 2 || state.live_plan().is_some() {
         return None;
     }
-    let told = versions.iter().map(|(digest, nodes)| {
+    let summary = versions.iter().map(|(digest, nodes)| {
         let version = version_of(state, view, *digest);
-        format!("{version} on {}", few(nodes))
+        format!("{version} on {}", format_names(nodes))
     });
-    let told = told.collect::<Vec<_>>().join("; ");
-    let mut wait = waiting::mixed(&told, is_by_scope(state, &runs));
+    let summary = summary.collect::<Vec<_>>().join("; ");
+    let mut wait = waiting::mixed_versions(&summary, is_by_scope(state, &running_digests));
     // Do not suggest undoing versions that differ by scope on purpose.
     if wait.kind != WaitKind::Offer {
-        wait.help = one_version::helps(state, &runs, None);
+        wait.help = one_version::suggest(state, &running_digests, None);
     }
     Some(wait)
 }
 
 /// Returns whether each scope runs one version, and so do the nodes outside all scopes. Such a
 /// difference is taken to be deliberate.
-fn is_by_scope(state: &State, runs: &BTreeMap<&NodeName, Digest>) -> bool {
-    let is_one = |is_in: &dyn Fn(&NodeName) -> bool| {
-        let theirs = runs.iter().filter(|(name, _)| is_in(name));
-        theirs
+fn is_by_scope(state: &State, running_digests: &BTreeMap<&NodeName, Digest>) -> bool {
+    let is_uniform = |is_in: &dyn Fn(&NodeName) -> bool| {
+        let group = running_digests.iter().filter(|(name, _)| is_in(name));
+        group
             .map(|(_, digest)| digest)
             .collect::<BTreeSet<_>>()
             .len()
@@ -350,18 +362,18 @@ fn is_by_scope(state: &State, runs: &BTreeMap<&NodeName, Digest>) -> bool {
     let scopes = || state.scopes.values();
     let in_none = |name: &NodeName| !scopes().any(|scope| scope.nodes.contains(name));
     scopes().next().is_some()
-        && is_one(&in_none)
-        && scopes().all(|scope| is_one(&|name| scope.nodes.contains(name)))
+        && is_uniform(&in_none)
+        && scopes().all(|scope| is_uniform(&|name| scope.nodes.contains(name)))
 }
 
 /// Reports a state snapshot that is waiting for database backups, which also delays later
 /// snapshots.
-fn backups(snapshot: &snapshots::Snapshot) -> Option<Wait> {
-    let missing: Vec<&str> = snapshot.without_backup().map(NodeName::as_str).collect();
+fn backup_wait(snapshot: &snapshots::Snapshot) -> Option<Wait> {
+    let missing: Vec<&str> = snapshot.missing_backups().map(NodeName::as_str).collect();
     let detail = format!(
         "state snapshot {} is waiting for the database backup on {}",
         snapshot.id,
-        few(&missing)
+        format_names(&missing)
     );
     let abort = format!("aegis-updates snapshot abort {}", snapshot.id);
     (!missing.is_empty())
@@ -369,28 +381,31 @@ fn backups(snapshot: &snapshots::Snapshot) -> Option<Wait> {
 }
 
 /// Reports members whose state differed from the majority's in the newest committed state snapshot.
-fn other_records(state: &State) -> Vec<Wait> {
-    let mut taken = state.snapshots.values().rev();
-    let newest =
-        taken.find(|snapshot| matches!(snapshot.status, snapshots::Status::Committed { .. }));
-    let differ = newest.into_iter().flat_map(|snapshot| snapshot.differ());
+fn diverged_state_waits(state: &State) -> Vec<Wait> {
+    let mut all_snapshots = state.snapshots.values().rev();
+    let newest = all_snapshots
+        .find(|snapshot| matches!(snapshot.status, snapshots::Status::Committed { .. }));
+    let differ = newest
+        .into_iter()
+        .flat_map(|snapshot| snapshot.diverged_members());
     let members = differ.filter(|name| state.nodes.contains_key(*name));
-    members.map(waiting::other_records).collect()
+    members.map(waiting::state_diverged).collect()
 }
 
 /// Reports nodes that run a revoked release. They are not stopped, because that would cause an
 /// outage.
-fn revoked(state: &State, view: &ClusterView) -> Vec<Wait> {
-    let runs = runs(state, view);
+fn revoked_release_waits(state: &State, view: &ClusterView) -> Vec<Wait> {
+    let running_digests = running_digests(state, view);
     let wait = |quarantine: &Quarantine| {
-        let of_it = runs
+        let affected = running_digests
             .iter()
             .filter(|(_, digest)| **digest == quarantine.sha256);
-        let nodes: Vec<&NodeName> = of_it.map(|(name, _)| *name).collect();
-        let leaving = leave_revoked::leaving(state).filter(|(_, node, _)| nodes.contains(&node));
+        let nodes: Vec<&NodeName> = affected.map(|(name, _)| *name).collect();
+        let leaving =
+            leave_revoked::pending_rollbacks(state).filter(|(_, node, _)| nodes.contains(&node));
         let leaving: Vec<_> = leaving.map(|(_, node, when)| (node, when)).collect();
         let mut wait = waiting::revoked(quarantine, &nodes, &leaving);
-        wait.help = one_version::helps(state, &runs, Some(nodes.first()?));
+        wait.help = one_version::suggest(state, &running_digests, Some(nodes.first()?));
         let others = "to list other releases";
         Some(if wait.help.is_empty() {
             wait.help(others, "aegis-updates release list")
@@ -405,7 +420,7 @@ fn revoked(state: &State, view: &ClusterView) -> Vec<Wait> {
 
 /// Reports releases that a builder could not reproduce, until they are quarantined. Either the
 /// release or the builder may be compromised.
-fn disputed(state: &State) -> impl Iterator<Item = Wait> {
+fn disputed_release_waits(state: &State) -> impl Iterator<Item = Wait> {
     let all = state
         .repositories
         .values()
@@ -415,9 +430,9 @@ fn disputed(state: &State) -> impl Iterator<Item = Wait> {
 }
 
 /// Returns the binary that each node runs or, if its database is down, would start.
-fn runs<'a>(state: &'a State, view: &ClusterView) -> BTreeMap<&'a NodeName, Digest> {
+fn running_digests<'a>(state: &'a State, view: &ClusterView) -> BTreeMap<&'a NodeName, Digest> {
     let of = |node: &'a Node| {
-        let sample = view.hosts.get(&node.name).and_then(Host::fresh);
+        let sample = view.hosts.get(&node.name).and_then(Host::fresh_sample);
         let running = sample.and_then(|sample| sample.digest);
         let reported = || node.database.digest.or(node.database.installed);
         Some((&node.name, running.or_else(reported)?))
@@ -428,9 +443,9 @@ fn runs<'a>(state: &'a State, view: &ClusterView) -> BTreeMap<&'a NodeName, Dige
 /// Returns the version of a binary according to a node that runs it, or else a plan. Falls back to
 /// the short digest.
 fn version_of(state: &State, view: &ClusterView, digest: Digest) -> String {
-    let samples = view.hosts.values().filter_map(Host::fresh);
-    let mut said = samples.filter(|sample| sample.digest == Some(digest));
-    let said = said.find_map(|sample| sample.version.clone());
+    let samples = view.hosts.values().filter_map(Host::fresh_sample);
+    let mut reported = samples.filter(|sample| sample.digest == Some(digest));
+    let reported = reported.find_map(|sample| sample.version.clone());
     let planned = || {
         let releases = state
             .plans
@@ -439,11 +454,11 @@ fn version_of(state: &State, view: &ClusterView, digest: Digest) -> String {
         let mut releases = releases.filter(|release| release.sha256 == digest);
         releases.next().map(|release| release.version.to_string())
     };
-    said.or_else(planned).unwrap_or_else(|| digest.short())
+    reported.or_else(planned).unwrap_or_else(|| digest.short())
 }
 
 /// Reports a release in the repository that is newer than what every node runs.
-fn released(state: &State, view: &ClusterView) -> Option<Wait> {
+fn new_release_wait(state: &State, view: &ClusterView) -> Option<Wait> {
     let repository = state.repositories.get(&())?;
     let newest = roll_newest::offered(state)?;
     let is_older = |node: &Node| {
@@ -454,16 +469,16 @@ fn released(state: &State, view: &ClusterView) -> Option<Wait> {
         && state.nodes.values().all(is_older)
         && state.live_plan().is_none()
         && !state.quarantine.contains_key(&newest.sha256)
-        && !was_left(state, newest.sha256);
-    let against = unattended::against(state, view);
+        && !was_rolled_back(state, newest.sha256);
+    let blockers = unattended::blockers(state, view);
     let window = repository.window.as_ref();
-    is_new.then(|| waiting::released(&newest.version, window, &against))
+    is_new.then(|| waiting::release_available(&newest.version, window, &blockers))
 }
 
 /// Returns whether a rollback plan undid this release. Such a release is not advertised again, but
 /// can still be rolled by version.
-fn was_left(state: &State, release: Digest) -> bool {
-    let mut left = state.plans.values().filter_map(|plan| plan.takes_back);
+fn was_rolled_back(state: &State, release: Digest) -> bool {
+    let mut left = state.plans.values().filter_map(|plan| plan.rolls_back);
     left.any(|plan| {
         let left = state
             .plans
@@ -473,13 +488,13 @@ fn was_left(state: &State, release: Digest) -> bool {
     })
 }
 
-fn watched(state: &State) -> Option<Wait> {
-    let watched = state.nodes.values().filter(|node| node.watched);
-    let names: Vec<&str> = watched.map(|node| node.name.as_str()).collect();
-    (!names.is_empty()).then(|| waiting::watched(&names))
+fn observe_only_wait(state: &State) -> Option<Wait> {
+    let observe_only_wait = state.nodes.values().filter(|node| node.observe_only);
+    let names: Vec<&str> = observe_only_wait.map(|node| node.name.as_str()).collect();
+    (!names.is_empty()).then(|| waiting::observe_only(&names))
 }
 
-fn two_nodes(state: &State) -> Option<Wait> {
+fn two_node_wait(state: &State) -> Option<Wait> {
     let mut voters = state.head.membership.voters.iter();
     let voter = state.node_of_member(*voters.next()?)?;
     let is_alone = state.nodes.len() == 2 && voters.next().is_none();

@@ -76,22 +76,22 @@ impl Decision {
 /// It acts only once the state includes the opening entry of the current term. Before that, the
 /// state may lack entries that earlier leaders committed.
 pub fn decide(state: &State, view: &ClusterView) -> Decision {
-    if !view.leads || !state.head.term.opened || state.head.term.number != view.term {
+    if !view.is_leader || !state.head.term.opened || state.head.term.number != view.term {
         return Decision::wait(vec![waiting::not_leading()]);
     }
-    if let Some(command) = housekeeping::revert(state) {
+    if let Some(command) = housekeeping::revert_unwanted(state) {
         return Decision::propose(command);
     }
     let mut waits = Vec::new();
-    let are_several = state.live_plans().count() > 1;
+    let has_several_plans = state.live_plans().count() > 1;
     for plan in state.live_plans() {
         let decision = for_plan(state, view, plan);
         if decision.proposal.is_some() || decision.handoff.is_some() {
             return decision;
         }
         waits.extend(decision.waits.into_iter().map(|wait| {
-            if are_several {
-                wait.of_plan(plan.id)
+            if has_several_plans {
+                wait.for_plan(plan.id)
             } else {
                 wait
             }
@@ -101,18 +101,18 @@ pub fn decide(state: &State, view: &ClusterView) -> Decision {
     Decision {
         proposal: authority::next(state, view)
             .or_else(unattended)
-            .or_else(|| housekeeping::cut_off(state, view)),
+            .or_else(|| housekeeping::record_reachability(state, view)),
         ..Decision::wait(waits)
     }
 }
 
 fn for_plan(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
-    if let Some(command) = housekeeping::due(state, view, plan) {
+    if let Some(command) = housekeeping::failure_due(state, view, plan) {
         return Decision::propose(command);
     }
     match plan.status {
-        Status::InProgress if plan.goes_forward() => rollout::next(state, view, plan),
-        Status::InProgress => Decision::wait(vec![stopping(state, plan)]),
+        Status::InProgress if plan.is_advancing() => rollout::next(state, view, plan),
+        Status::InProgress => Decision::wait(vec![stopping_wait(state, plan)]),
         Status::RollingBack => rollback::next(state, view, plan),
         _ => Decision::wait(vec![paused::wait(state, view, plan)]),
     }
@@ -120,7 +120,7 @@ fn for_plan(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
 
 /// Explains why a plan in progress starts no more nodes: it is about to roll back, or is being
 /// cancelled.
-fn stopping(state: &State, plan: &Plan) -> Wait {
+fn stopping_wait(state: &State, plan: &Plan) -> Wait {
     match plan.notice_until_run_ms {
         Some(until) => waiting::rollback_notice(plan).within(until.saturating_sub(state.run_ms())),
         None => waiting::cancelling(plan),

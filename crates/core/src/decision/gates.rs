@@ -15,7 +15,7 @@ use crate::fleet::view::ClusterView;
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::Plan;
 use crate::state_machine::gates;
-use crate::state_machine::gates::Seen;
+use crate::state_machine::gates::ObservedHealth;
 use crate::state_machine::state::State;
 
 /// Returns every check that currently blocks the update of `node`.
@@ -25,9 +25,9 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     if !plan.strategy.hard_fork {
         blocked.extend(members(state, view, node).err());
     }
-    blocked.extend(gates::for_update(state, &seen(view), plan, node));
+    blocked.extend(gates::for_update(state, &fresh_health(view), plan, node));
     blocked.extend(membership(state, view, plan, node).err());
-    blocked.extend(quorum::is_being_lost(state, view, plan).err());
+    blocked.extend(quorum::check_database_quorum(state, view, plan).err());
     blocked.extend(safe_to_stop(view, node).err());
     blocked
 }
@@ -43,28 +43,34 @@ pub fn for_rollback(
     let mut blocked = Vec::new();
     blocked.extend(quorum_acknowledged(view).err());
     blocked.extend(membership(state, view, plan, node).err());
-    let sick = order::is_sick(view, node);
-    blocked.extend(gates::for_rollback(state, &seen(view), plan, node, sick));
+    let is_unhealthy = order::is_unhealthy(view, node);
+    blocked.extend(gates::for_rollback(
+        state,
+        &fresh_health(view),
+        plan,
+        node,
+        is_unhealthy,
+    ));
     blocked
 }
 
 /// Returns the health of every node that has a recent sample.
-pub fn seen(view: &ClusterView) -> Seen<'_> {
+pub fn fresh_health(view: &ClusterView) -> ObservedHealth<'_> {
     let hosts = view.hosts.iter();
-    Seen::new(hosts.filter_map(|(name, host)| Some((name, host.fresh_health()?))))
+    ObservedHealth::new(hosts.filter_map(|(name, host)| Some((name, host.fresh_health()?))))
 }
 
 /// Returns the recent health samples in the form that a grant records.
 pub fn evidence(view: &ClusterView) -> Vec<Evidence> {
-    let seen = view.hosts.iter().filter_map(|(name, host)| {
-        let sample = host.fresh()?;
+    let fresh_health = view.hosts.iter().filter_map(|(name, host)| {
+        let sample = host.fresh_sample()?;
         Some(Evidence {
             node: name.clone(),
             healthy: sample.healthy,
             age_ms: host.age()?.0,
         })
     });
-    seen.collect()
+    fresh_health.collect()
 }
 
 /// Checks that a majority of the voters acknowledged this leader recently.
@@ -96,17 +102,17 @@ pub fn members(state: &State, view: &ClusterView, candidate: &Node) -> Result<()
     };
     let caught_up =
         |member: &MemberId| view.voters.get(member).is_some_and(|voter| voter.caught_up);
-    let (able, behind): (Vec<&MemberId>, Vec<&MemberId>) = configured
+    let (ready, behind): (Vec<&MemberId>, Vec<&MemberId>) = configured
         .iter()
         .filter(stays)
         .partition(|member| caught_up(member));
     let needed = majority(configured.len());
-    if able.len() >= needed {
+    if ready.len() >= needed {
         return Ok(());
     }
     let behind: Vec<String> = behind
         .into_iter()
-        .map(|member| called(state, *member))
+        .map(|member| member_name(state, *member))
         .collect();
     let missing = if behind.is_empty() {
         String::new()
@@ -115,7 +121,7 @@ pub fn members(state: &State, view: &ClusterView, candidate: &Node) -> Result<()
     };
     let detail = format!(
         "only {} of {} voters would remain without {} (quorum is {needed}){missing}",
-        able.len(),
+        ready.len(),
         configured.len(),
         candidate.name,
     );
@@ -139,7 +145,11 @@ fn membership(
 }
 
 fn safe_to_stop(view: &ClusterView, node: &Node) -> Result<(), BlockedGate> {
-    match view.hosts.get(&node.name).and_then(|host| host.fresh()) {
+    match view
+        .hosts
+        .get(&node.name)
+        .and_then(|host| host.fresh_sample())
+    {
         None => Err(BlockedGate::new(
             Gate::SafeToStop,
             format!("the host of {} has not reported recently", node.name),
@@ -152,7 +162,7 @@ fn safe_to_stop(view: &ClusterView, node: &Node) -> Result<(), BlockedGate> {
 }
 
 /// Returns the name of a member's node, or `member N` if it has none.
-fn called(state: &State, member: MemberId) -> String {
+fn member_name(state: &State, member: MemberId) -> String {
     let node = state.node_of_member(member);
     node.map_or_else(|| format!("member {member}"), |node| node.name.to_string())
 }

@@ -12,7 +12,7 @@ use crate::state_machine::gates;
 use crate::state_machine::state::State;
 
 /// Returns whether leadership must move before `node` can be disrupted.
-pub fn is_due(state: &State, view: &ClusterView, node: &Node) -> bool {
+pub fn is_required(state: &State, view: &ClusterView, node: &Node) -> bool {
     gates::handoff(state, view.me, node).is_err()
 }
 
@@ -28,13 +28,13 @@ pub fn target(state: &State, view: &ClusterView, plan: &Plan) -> Option<MemberId
         .filter(|member| view.voters.get(member).is_some_and(|voter| voter.caught_up))
         .filter_map(|member| state.node_of_member(*member))
         .filter(|node| node.slot.is_none())
-        .map(|node| (is_still_due(plan, node), node))
+        .map(|node| (is_unfinished(plan, node), node))
         .collect();
     targets.sort_by(|(due_a, a), (due_b, b)| due_a.cmp(due_b).then_with(|| a.name.cmp(&b.name)));
     targets.first().map(|(_, node)| node.member)
 }
 
-fn is_still_due(plan: &Plan, node: &Node) -> bool {
+fn is_unfinished(plan: &Plan, node: &Node) -> bool {
     plan.nodes.get(&node.name).is_some_and(|progress| {
         !matches!(
             progress.status,

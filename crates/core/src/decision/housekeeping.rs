@@ -1,10 +1,10 @@
 //! Checks that run regardless of a plan's next step. They revert work that is no longer wanted, and
 //! detect unhealthy nodes, missed deadlines and unreachable hosts.
 
-use crate::base::duration::{Millis, told};
+use crate::base::duration::{Millis, format_duration};
 use crate::base::failure::Class;
 use crate::base::limits::{ISOLATED_AFTER, PERMIT_WAIT, RECONNECT_GRACE};
-use crate::base::shared::in_order;
+use crate::base::shared::sorted_lookup;
 use crate::decision::quorum;
 use crate::fleet::intent::Goal;
 use crate::fleet::node::Node;
@@ -12,26 +12,29 @@ use crate::fleet::view::{ClusterView, Host};
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Progress, Step};
 use crate::plans::strategy::Strategy;
-use crate::state_machine::commands::{Command, FailNode, GiveUpNode, NoteCutOff, RevertNode};
+use crate::state_machine::commands::{
+    Command, FailNode, HandleUnreachable, RecordUnreachable, RevertNode,
+};
 use crate::state_machine::state::State;
 
 /// Returns a revert for a node whose plan no longer wants its current work. Only a node before its
 /// commit point (its restart permit) can be reverted.
-pub fn revert(state: &State) -> Option<Command> {
+pub fn revert_unwanted(state: &State) -> Option<Command> {
     let unwanted = |node: &&Node| {
-        let Some(intent) = node.intent.as_ref().filter(|_| node.answered.is_none()) else {
+        let Some(intent) = node.intent.as_ref().filter(|_| node.result.is_none()) else {
             return false;
         };
         let plan = state.plans.get(&intent.plan);
         let wanted = match intent.goal {
-            Goal::Update { .. } | Goal::Drain => {
-                plan.is_some_and(|plan| plan.goes_forward() && in_motion(plan, node, &intent.goal))
-            }
-            Goal::Rollback { .. } => plan
-                .is_some_and(|plan| plan.status.is_live() && in_motion(plan, node, &intent.goal)),
+            Goal::Update { .. } | Goal::Drain => plan.is_some_and(|plan| {
+                plan.is_advancing() && is_in_progress(plan, node, &intent.goal)
+            }),
+            Goal::Rollback { .. } => plan.is_some_and(|plan| {
+                plan.status.is_active() && is_in_progress(plan, node, &intent.goal)
+            }),
             Goal::Stage { .. } | Goal::Revert => true,
         };
-        !wanted && !node.past_boundary()
+        !wanted && !node.is_past_commit_point()
     };
     let node = state.nodes.values().find(unwanted)?;
     Some(Command::RevertNode(RevertNode {
@@ -42,9 +45,9 @@ pub fn revert(state: &State) -> Option<Command> {
 
 /// Returns whether the node's status in the plan still matches `goal`. It does not if the node was
 /// skipped or failed while the plan continues.
-fn in_motion(plan: &Plan, node: &Node, goal: &Goal) -> bool {
+fn is_in_progress(plan: &Plan, node: &Node, goal: &Goal) -> bool {
     let fits = |status: &progress::Status| match goal {
-        Goal::Rollback { .. } if !plan.is_rollback() => {
+        Goal::Rollback { .. } if !plan.is_running_rollback_plan() => {
             matches!(status, progress::Status::RollingBack { .. })
         }
         _ => matches!(status, progress::Status::Updating { .. }),
@@ -56,9 +59,9 @@ fn in_motion(plan: &Plan, node: &Node, goal: &Goal) -> bool {
 
 /// Returns the command for the first failure found in `plan`: a loss of quorum, or a node that is
 /// unhealthy, overdue or unreachable.
-pub fn due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
+pub fn failure_due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
     if plan.notice_until_run_ms.is_none()
-        && let Some(lost) = quorum::lost_for_good(state, view, plan)
+        && let Some(lost) = quorum::declare_loss(state, view, plan)
         && matches!(
             plan.status,
             Status::InProgress
@@ -70,7 +73,7 @@ pub fn due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
     {
         return Some(lost);
     }
-    let mut host = in_order(&view.hosts);
+    let mut host = sorted_lookup(&view.hosts);
     plan.nodes
         .join(&state.nodes)
         .find_map(|(name, progress, node)| {
@@ -80,17 +83,17 @@ pub fn due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
                 let is_over = plan
                     .until
                     .is_some_and(|until| until.run_ms <= state.run_ms());
-                return is_gone(plan, node, host, progress).filter(|_| is_over);
+                return give_up_if_unreachable(plan, node, host, progress).filter(|_| is_over);
             }
-            fell_ill(state, view, plan, node, host, progress)
-                .or_else(|| is_late(state, plan, node, host, progress))
-                .or_else(|| is_gone(plan, node, host, progress))
+            fail_if_unhealthy(state, view, plan, node, host, progress)
+                .or_else(|| fail_if_overdue(state, plan, node, host, progress))
+                .or_else(|| give_up_if_unreachable(plan, node, host, progress))
         })
 }
 
 /// Fails an updated node that has been unhealthy for longer than `health_grace` while its plan is
 /// active.
-fn fell_ill(
+fn fail_if_unhealthy(
     state: &State,
     view: &ClusterView,
     plan: &Plan,
@@ -99,30 +102,33 @@ fn fell_ill(
     progress: &Progress,
 ) -> Option<Command> {
     let grace = plan.strategy.deadlines.health_grace;
-    let ill = match host.fresh() {
+    let unhealthy_duration = match host.fresh_sample() {
         None => None,
         Some(_) => host.unhealthy_for,
     };
-    let ill = ill.filter(|since| *since > grace)?;
-    let counts = progress.status == progress::Status::Updated && !plan.takes_back(&node.name);
+    let unhealthy_duration = unhealthy_duration.filter(|since| *since > grace)?;
+    let counts = progress.status == progress::Status::Updated && !plan.rolls_back(&node.name);
     // If too few databases are serving, the quorum-loss handling applies instead.
-    if !counts || quorum::is_being_lost(state, view, plan).is_err() {
+    if !counts || quorum::check_database_quorum(state, view, plan).is_err() {
         return None;
     }
-    let detail = format!("unhealthy for {} after it was updated", told(ill.0));
+    let detail = format!(
+        "unhealthy for {} after it was updated",
+        format_duration(unhealthy_duration.0)
+    );
     Some(fail(plan, node, Class::HealthGateFailed, detail))
 }
 
 /// Fails a node whose host is reachable but has not finished a step well after the host's own
 /// deadline for it.
-fn is_late(
+fn fail_if_overdue(
     state: &State,
     plan: &Plan,
     node: &Node,
     host: &Host,
     progress: &Progress,
 ) -> Option<Command> {
-    let sample = host.fresh()?;
+    let sample = host.fresh_sample()?;
     // The host's configured checks can keep a healthy node soaking for a long time. If it never
     // finishes, `progress_deadline` pauses the plan.
     let soaks = sample.healthy && sample.step == Some(Step::Soaking);
@@ -131,7 +137,7 @@ fn is_late(
     {
         return None;
     }
-    if !node.is_unanswered() || matches!(plan.status, Status::Paused { .. }) {
+    if !node.has_pending_intent() || matches!(plan.status, Status::Paused { .. }) {
         return None;
     }
     let (step, deadline, class) = match &progress.status {
@@ -146,15 +152,15 @@ fn is_late(
             Class::StagingFailed,
         ),
         progress::Status::Updating { step } | progress::Status::RollingBack { step } => {
-            let (name, deadline, class) = of_step(&plan.strategy, *step);
-            let more = match step {
+            let (name, deadline, class) = step_limits(&plan.strategy, *step);
+            let extra_ms = match step {
                 // In a hard fork, a node cannot rejoin until the last node is verified.
                 Some(Step::Rejoining) if plan.strategy.hard_fork => {
                     plan.strategy.deadlines.verify.0
                 }
-                _ => for_data_ms(plan, node, *step),
+                _ => data_transfer_ms(plan, node, *step),
             };
-            (name, Millis(deadline.0.saturating_add(more)), class)
+            (name, Millis(deadline.0.saturating_add(extra_ms)), class)
         }
         _ => return None,
     };
@@ -165,27 +171,27 @@ fn is_late(
             plan,
             node,
             class,
-            format!("{step} took longer than {}", told(allowed)),
+            format!("{step} took longer than {}", format_duration(allowed)),
         )
     })
 }
 
 /// Records that a host in an active plan became unreachable or reachable again. Each change is
 /// recorded once.
-pub fn cut_off(state: &State, view: &ClusterView) -> Option<Command> {
+pub fn record_reachability(state: &State, view: &ClusterView) -> Option<Command> {
     state.live_plans().find_map(|plan| {
-        let mut host = in_order(&view.hosts);
+        let mut host = sorted_lookup(&view.hosts);
         plan.nodes.iter().find_map(|(node, progress)| {
             let host = host(node)?;
-            let is_heard = host.fresh().is_some();
-            let is_lost = !is_heard && host.silent_for > ISOLATED_AFTER;
-            let is_noted = progress.cut_off_since_run_ms.is_some();
-            let is_news = if is_noted { is_heard } else { is_lost };
-            is_news.then(|| {
-                Command::NoteCutOff(NoteCutOff {
+            let is_reachable = host.fresh_sample().is_some();
+            let is_lost = !is_reachable && host.unreachable_for > ISOLATED_AFTER;
+            let is_recorded = progress.unreachable_since_run_ms.is_some();
+            let has_changed = if is_recorded { is_reachable } else { is_lost };
+            has_changed.then(|| {
+                Command::RecordUnreachable(RecordUnreachable {
                     plan: plan.id,
                     node: node.clone(),
-                    is_heard,
+                    is_heard: is_reachable,
                 })
             })
         })
@@ -194,8 +200,14 @@ pub fn cut_off(state: &State, view: &ClusterView) -> Option<Command> {
 
 /// Gives up on a node that the plan is waiting for, once its host has been unreachable for longer
 /// than `unreachable_after`.
-fn is_gone(plan: &Plan, node: &Node, host: &Host, progress: &Progress) -> Option<Command> {
-    let silent = host.fresh().is_none() && host.silent_for > plan.strategy.unreachable_after;
+fn give_up_if_unreachable(
+    plan: &Plan,
+    node: &Node,
+    host: &Host,
+    progress: &Progress,
+) -> Option<Command> {
+    let is_unreachable =
+        host.fresh_sample().is_none() && host.unreachable_for > plan.strategy.unreachable_after;
     let waited_for = matches!(
         progress.status,
         progress::Status::Pending
@@ -205,9 +217,9 @@ fn is_gone(plan: &Plan, node: &Node, host: &Host, progress: &Progress) -> Option
     );
     let blocks = waited_for
         || (node.slot.is_some() && matches!(progress.status, progress::Status::Failed { .. }));
-    let due = silent && blocks && plan.status == Status::InProgress;
-    due.then(|| {
-        Command::GiveUpNode(GiveUpNode {
+    let failure_due = is_unreachable && blocks && plan.status == Status::InProgress;
+    failure_due.then(|| {
+        Command::HandleUnreachable(HandleUnreachable {
             plan: plan.id,
             node: node.name.clone(),
             after: node.generation,
@@ -227,16 +239,22 @@ fn fail(plan: &Plan, node: &Node, class: Class, detail: String) -> Command {
 }
 
 /// Returns the host's own timeout for `step`, if it is a step whose failure leads to a rollback.
-pub fn patience(plan: &Plan, node: &Node, step: Step) -> Option<Millis> {
-    let decides = matches!(step, Step::Restarting | Step::Verifying | Step::Rejoining);
-    let (_, usual, _) = of_step(&plan.strategy, Some(step));
-    decides.then(|| Millis(usual.0.saturating_add(for_data_ms(plan, node, Some(step)))))
+pub fn step_timeout(plan: &Plan, node: &Node, step: Step) -> Option<Millis> {
+    let triggers_rollback = matches!(step, Step::Restarting | Step::Verifying | Step::Rejoining);
+    let (_, base_timeout, _) = step_limits(&plan.strategy, Some(step));
+    triggers_rollback.then(|| {
+        Millis(
+            base_timeout
+                .0
+                .saturating_add(data_transfer_ms(plan, node, Some(step))),
+        )
+    })
 }
 
 /// Returns the extra time allowed for copying or restoring data, which happens between the stop and
 /// the start.
-fn for_data_ms(plan: &Plan, node: &Node, step: Option<Step>) -> u64 {
-    let moves_data = plan.backs_up_data() || plan.restores(&node.name).is_some();
+fn data_transfer_ms(plan: &Plan, node: &Node, step: Option<Step>) -> u64 {
+    let moves_data = plan.backs_up_data() || plan.backup_to_restore(&node.name).is_some();
     match step {
         Some(Step::Restarting) if moves_data => plan.strategy.deadlines.backup.0,
         _ => 0,
@@ -244,7 +262,7 @@ fn for_data_ms(plan: &Plan, node: &Node, step: Option<Step>) -> u64 {
 }
 
 /// Returns a step's name, the longest that a host may need for it, and its failure class.
-fn of_step(strategy: &Strategy, step: Option<Step>) -> (&'static str, Millis, Class) {
+fn step_limits(strategy: &Strategy, step: Option<Step>) -> (&'static str, Millis, Class) {
     let deadlines = &strategy.deadlines;
     let Some(step) = step else {
         return ("Granted", Millis(2 * PERMIT_WAIT.0), Class::DrainFailed);

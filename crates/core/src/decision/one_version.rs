@@ -20,84 +20,92 @@ use crate::state_machine::no_return;
 use crate::state_machine::state::State;
 
 /// The most remedies to suggest. A longer list does not help during an incident.
-const OFFERED_MAX: usize = 2;
+const REMEDIES_MAX: usize = 2;
 
 /// The kind of a remedy, ordered from most to least likely to end on one version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Sure {
+enum RemedyRank {
     /// Roll the newest plan's release again. It succeeded on every node that was not skipped.
     Proven,
     /// A rollback that leaves every node on the same binary.
-    BackToOne,
+    FullRollback,
     /// Roll a release that has not failed.
-    On,
+    RollForward,
     /// A rollback that leaves mixed versions.
-    Back,
+    PartialRollback,
     /// Roll a release that has failed on a node before.
-    OnAgain,
+    RetryFailed,
 }
 
 /// Returns the best remedies. `runs` is the binary that each node runs or would start. If
 /// `affected` is set, only remedies that change that node's binary are considered.
-pub fn helps(
+pub fn suggest(
     state: &State,
     runs: &BTreeMap<&NodeName, Digest>,
-    ill: Option<&NodeName>,
+    affected: Option<&NodeName>,
 ) -> Vec<Help> {
     let updates = state.plans.values().rev();
     let updates: Vec<&Plan> = updates
         .filter(|plan| plan.is_update() && plan.status.is_final())
         .collect();
-    let mut ways: Vec<(Sure, String, Help)> = Vec::new();
+    let mut candidates: Vec<(RemedyRank, String, Help)> = Vec::new();
     for plan in &updates {
-        let back = targets(state, plan);
-        if back.is_empty() || ill.is_some_and(|node| !back.contains_key(node)) {
+        let rollback_targets = targets(state, plan);
+        if rollback_targets.is_empty()
+            || affected.is_some_and(|node| !rollback_targets.contains_key(node))
+        {
             continue;
         }
-        let way = way_back(plan, &back, runs);
+        let candidate = rollback_remedy(plan, &rollback_targets, runs);
         // Suggest rolling back an older plan only if that ends on one version.
-        if way.0 == Sure::BackToOne || ways.is_empty() {
-            ways.push(way);
+        if candidate.0 == RemedyRank::FullRollback || candidates.is_empty() {
+            candidates.push(candidate);
         }
     }
-    for release in known(&updates, runs) {
+    for release in running_releases(&updates, runs) {
         let quarantine = state.quarantine.get(&release.sha256);
         let is_revoked = quarantine.is_some_and(Quarantine::is_revoked);
-        let helps = ill.is_none_or(|node| runs.get(node) != Some(&release.sha256));
-        if helps && !is_revoked && no_return::after(state, release).is_none() {
-            ways.push(way_on(state, &updates, release));
+        let suggest = affected.is_none_or(|node| runs.get(node) != Some(&release.sha256));
+        if suggest && !is_revoked && no_return::newer_irreversible_release(state, release).is_none()
+        {
+            candidates.push(roll_forward_remedy(state, &updates, release));
         }
     }
     // The stable sort keeps equally ranked remedies newest first. Only the best one per version is
     // kept.
-    ways.sort_by_key(|(sure, _, _)| *sure);
-    let mut led_to = BTreeSet::new();
-    let ways = ways
+    candidates.sort_by_key(|(rank, _, _)| *rank);
+    let mut seen_versions = BTreeSet::new();
+    let candidates = candidates
         .into_iter()
-        .filter(|(_, version, _)| led_to.insert(version.clone()));
-    ways.take(OFFERED_MAX).map(|(_, _, help)| help).collect()
+        .filter(|(_, version, _)| seen_versions.insert(version.clone()));
+    candidates
+        .take(REMEDIES_MAX)
+        .map(|(_, _, help)| help)
+        .collect()
 }
 
-fn way_back(
+fn rollback_remedy(
     plan: &Plan,
-    back: &BTreeMap<NodeName, Binary>,
+    rollback_targets: &BTreeMap<NodeName, Binary>,
     runs: &BTreeMap<&NodeName, Digest>,
-) -> (Sure, String, Help) {
-    let after = runs.iter().map(|(name, digest)| match back.get(*name) {
-        Some(target) => target.digest,
-        None => *digest,
-    });
+) -> (RemedyRank, String, Help) {
+    let after = runs
+        .iter()
+        .map(|(name, digest)| match rollback_targets.get(*name) {
+            Some(target) => target.digest,
+            None => *digest,
+        });
     let after: BTreeSet<Digest> = after.collect();
-    let versions: BTreeSet<&str> = back
+    let versions: BTreeSet<&str> = rollback_targets
         .values()
         .map(|target| target.version.as_str())
         .collect();
     let versions = versions.into_iter().collect::<Vec<_>>().join(" and ");
-    let sure = match after.len() {
-        1 => Sure::BackToOne,
-        _ => Sure::Back,
+    let rank = match after.len() {
+        1 => RemedyRank::FullRollback,
+        _ => RemedyRank::PartialRollback,
     };
-    let everywhere = match back.len() {
+    let everywhere = match rollback_targets.len() {
         1 => String::new(),
         count if count == runs.len() => " on all nodes".to_owned(),
         count => format!(" on {count} nodes"),
@@ -106,20 +114,30 @@ fn way_back(
         when: format!("to roll back to {versions}{everywhere}"),
         command: format!("aegis-updates rollback {}", plan.id),
     };
-    (sure, versions, help)
+    (rank, versions, help)
 }
 
-fn way_on(state: &State, updates: &[&Plan], release: &Release) -> (Sure, String, Help) {
+fn roll_forward_remedy(
+    state: &State,
+    updates: &[&Plan],
+    release: &Release,
+) -> (RemedyRank, String, Help) {
     let version = &release.version;
-    let of_it =
+    let has_release =
         |plan: &&&Plan| plan.release.as_ref().map(|other| other.sha256) == Some(release.sha256);
-    let newest = updates.iter().find(of_it);
+    let newest = updates.iter().find(has_release);
     let newest_id = updates.first().map_or(PlanId(0), |plan| plan.id);
-    let sure = match newest {
+    let rank = match newest {
         // Only the newest plan counts. An older release has been superseded since it succeeded.
-        Some(plan) if only_skipped_are_missing(plan) && plan.id == newest_id => Sure::Proven,
-        _ if updates.iter().filter(of_it).any(|plan| has_failed(plan)) => Sure::OnAgain,
-        _ => Sure::On,
+        Some(plan) if only_skipped_are_missing(plan) && plan.id == newest_id => RemedyRank::Proven,
+        _ if updates
+            .iter()
+            .filter(has_release)
+            .any(|plan| has_failed(plan)) =>
+        {
+            RemedyRank::RetryFailed
+        }
+        _ => RemedyRank::RollForward,
     };
     let is_newer = |node: &Node| {
         let running = node.database.version.as_deref().unwrap_or_default();
@@ -138,7 +156,7 @@ fn way_on(state: &State, updates: &[&Plan], release: &Release) -> (Sure, String,
             when: format!("to allow {version} to be rolled again"),
             command: format!("aegis-updates release unquarantine {version} --reason TEXT"),
         };
-        return (sure, version.to_string(), help);
+        return (rank, version.to_string(), help);
     }
     let mut command = format!("aegis-updates roll {version}");
     if state.nodes.values().any(is_newer) {
@@ -147,16 +165,19 @@ fn way_on(state: &State, updates: &[&Plan], release: &Release) -> (Sure, String,
     if state.nodes.values().any(differs) {
         command.push_str(" --allow-drift");
     }
-    let when = match sure {
-        Sure::OnAgain => format!("to retry {version} on all nodes"),
+    let when = match rank {
+        RemedyRank::RetryFailed => format!("to retry {version} on all nodes"),
         _ => format!("to roll {version} to all nodes"),
     };
-    (sure, version.to_string(), Help { when, command })
+    (rank, version.to_string(), Help { when, command })
 }
 
 /// Returns the releases of earlier plans that some node runs. `roll VERSION` can find these without
 /// a URL.
-fn known<'a>(updates: &[&'a Plan], runs: &BTreeMap<&NodeName, Digest>) -> Vec<&'a Release> {
+fn running_releases<'a>(
+    updates: &[&'a Plan],
+    runs: &BTreeMap<&NodeName, Digest>,
+) -> Vec<&'a Release> {
     let mut seen = BTreeSet::new();
     let releases = updates.iter().filter_map(|plan| plan.release.as_ref());
     let runs: BTreeSet<&Digest> = runs.values().collect();
@@ -178,8 +199,8 @@ fn only_skipped_are_missing(plan: &Plan) -> bool {
 /// Returns whether the plan failed or was rolled back without an operator's request, which suggests
 /// a faulty release.
 fn has_failed(plan: &Plan) -> bool {
-    let turned = plan.turn.as_ref().map(|turn| turn.class);
-    let by_hand = turned == Some(Class::ManualRollbackRequested);
+    let rollback_class = plan.rollback.as_ref().map(|turn| turn.class);
+    let is_manual = rollback_class == Some(Class::ManualRollbackRequested);
     let failed = matches!(plan.status, Status::Failed | Status::RolledBack);
-    failed && !by_hand
+    failed && !is_manual
 }

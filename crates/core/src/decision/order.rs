@@ -2,7 +2,7 @@
 //! the leader's node last. It is recomputed for every decision, because leadership can move.
 
 use crate::base::ids::NodeName;
-use crate::base::shared::in_order;
+use crate::base::shared::sorted_lookup;
 use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
 use crate::plans::plan::Plan;
@@ -10,7 +10,7 @@ use crate::plans::strategy::Order;
 use crate::state_machine::state::State;
 
 /// Returns the named nodes in update order.
-pub fn forward<'a>(
+pub fn update_order<'a>(
     state: &'a State,
     view: &ClusterView,
     order: Order,
@@ -20,33 +20,38 @@ pub fn forward<'a>(
         .iter()
         .filter_map(|name| state.nodes.get(*name))
         .collect();
-    nodes.sort_by_cached_key(|node| rank(view, order, node, is_sick(view, node)));
+    nodes.sort_by_cached_key(|node| rank(view, order, node, is_unhealthy(view, node)));
     nodes
 }
 
 /// Returns the node that is first in update order, without sorting. `nodes` must be in name order.
-pub fn first<'a>(
+pub fn first_to_update<'a>(
     view: &ClusterView,
     order: Order,
     nodes: impl Iterator<Item = &'a Node>,
 ) -> Option<&'a Node> {
-    let mut host = in_order(&view.hosts);
+    let mut host = sorted_lookup(&view.hosts);
     nodes.min_by_key(|node| {
         let health = host(&node.name).and_then(|host| host.fresh_health());
         rank(view, order, node, health == Some(false))
     })
 }
 
-fn rank<'a>(view: &ClusterView, order: Order, node: &'a Node, is_sick: bool) -> impl Ord + use<'a> {
+fn rank<'a>(
+    view: &ClusterView,
+    order: Order,
+    node: &'a Node,
+    is_unhealthy: bool,
+) -> impl Ord + use<'a> {
     let zone = node.zone.as_ref().filter(|_| order == Order::Zone);
     // The leader's node is last only within its zone, because the next zone waits for this whole
     // one.
-    (!is_sick, zone, leads(view, node), &node.name)
+    (!is_unhealthy, zone, is_leader_node(view, node), &node.name)
 }
 
 /// Returns the named nodes in rollback order: unhealthy nodes first, the leader's node last, and
 /// otherwise the most recently changed first.
-pub fn back<'a>(
+pub fn rollback_order<'a>(
     state: &'a State,
     view: &ClusterView,
     plan: &Plan,
@@ -62,8 +67,8 @@ pub fn back<'a>(
             .get(&node.name)
             .map_or(0, |progress| progress.since_run_ms);
         (
-            !is_sick(view, node),
-            leads(view, node),
+            !is_unhealthy(view, node),
+            is_leader_node(view, node),
             std::cmp::Reverse(changed),
             node.name.clone(),
         )
@@ -72,13 +77,13 @@ pub fn back<'a>(
 }
 
 /// Returns whether a recent sample shows the node as unhealthy. A node of unknown health is not.
-pub fn is_sick(view: &ClusterView, node: &Node) -> bool {
+pub fn is_unhealthy(view: &ClusterView, node: &Node) -> bool {
     view.hosts
         .get(&node.name)
         .and_then(|host| host.fresh_health())
         == Some(false)
 }
 
-pub fn leads(view: &ClusterView, node: &Node) -> bool {
-    view.leads && view.me == Some(node.member)
+pub fn is_leader_node(view: &ClusterView, node: &Node) -> bool {
+    view.is_leader && view.me == Some(node.member)
 }

@@ -6,7 +6,7 @@
 use crate::base::ids::NodeName;
 use crate::base::limits::HEALTH_AGE_MAX;
 use crate::base::numbers::majority;
-use crate::decision::waiting::{self, Wait, purpose, to};
+use crate::decision::waiting::{self, Wait, describe_plan, target_versions};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
 use crate::plans::gates::Gate;
@@ -17,34 +17,35 @@ use crate::state_machine::state::State;
 /// Returns the wait for a paused plan, with the commands that would help.
 pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
     let spare = has_one_to_spare(state, view, plan);
-    let silent = |node: &Node| {
+    let unreachable = |node: &Node| {
         let status = plan.nodes.get(&node.name).map(|node| &node.status);
         let skipped = matches!(status, Some(Status::Skipped { .. }));
         // A skipped node matters only if the cluster has no other node to spare.
-        let is_missed = is_silent(view, &node.name) && !(skipped && spare);
-        is_missed.then(|| Silent {
+        let is_needed = is_unreachable(view, &node.name) && !(skipped && spare);
+        is_needed.then(|| UnreachableNode {
             node: node.name.clone(),
-            can_be_skipped: goes_on_without(state, view, plan, &node.name),
+            can_be_skipped: can_continue_without(state, view, plan, &node.name),
         })
     };
     let failed = |node: &&Node| {
         let status = plan.nodes.get(&node.name).map(|node| &node.status);
-        let at_work = matches!(
+        let in_progress = matches!(
             status,
             Some(Status::Updating { .. } | Status::RollingBack { .. })
         );
-        let heard = view.hosts.get(&node.name).and_then(Host::fresh);
-        let ill = heard.is_some_and(|sample| !sample.healthy);
-        let out = heard.is_some() && node.slot.is_some();
-        matches!(status, Some(Status::Failed { .. })) || (!at_work && (ill || out))
+        let fresh_sample = view.hosts.get(&node.name).and_then(Host::fresh_sample);
+        let is_unhealthy = fresh_sample.is_some_and(|sample| !sample.healthy);
+        let holds_slot = fresh_sample.is_some() && node.slot.is_some();
+        matches!(status, Some(Status::Failed { .. }))
+            || (!in_progress && (is_unhealthy || holds_slot))
     };
-    let is_others = |node: &&Node| {
+    let is_in_other_plan = |node: &&Node| {
         let live = state.live_plan_of(&node.name);
         live.is_some_and(|live| live.id != plan.id)
     };
-    let nodes = || state.nodes.values().filter(|node| !is_others(node));
+    let nodes = || state.nodes.values().filter(|node| !is_in_other_plan(node));
     let obstacles = Obstacles {
-        silent: nodes().filter_map(silent).collect(),
+        unreachable: nodes().filter_map(unreachable).collect(),
         failed: nodes()
             .filter(failed)
             .map(|node| node.name.clone())
@@ -57,13 +58,18 @@ pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
     paused(plan, &obstacles)
 }
 
-fn is_silent(view: &ClusterView, name: &NodeName) -> bool {
+fn is_unreachable(view: &ClusterView, name: &NodeName) -> bool {
     let host = view.hosts.get(name);
-    host.is_some_and(|host| host.fresh().is_none() && host.silent_for > HEALTH_AGE_MAX)
+    host.is_some_and(|host| host.fresh_sample().is_none() && host.unreachable_for > HEALTH_AGE_MAX)
 }
 
 /// Returns whether skipping this unreachable node is enough for the plan to continue or end.
-pub fn goes_on_without(state: &State, view: &ClusterView, plan: &Plan, name: &NodeName) -> bool {
+pub fn can_continue_without(
+    state: &State,
+    view: &ClusterView,
+    plan: &Plan,
+    name: &NodeName,
+) -> bool {
     let skips = |status: &Status| status.skip(String::new()).is_ok();
     let can_be_skipped = plan.nodes.get(name).is_some_and(|node| skips(&node.status));
     let is_out = state
@@ -72,26 +78,26 @@ pub fn goes_on_without(state: &State, view: &ClusterView, plan: &Plan, name: &No
         .is_some_and(|node| node.slot.is_some());
     let mut others = plan.nodes.iter().filter(|(other, _)| *other != name);
     let is_last = others.all(|(_, other)| !skips(&other.status));
-    let goes_on = is_last || (!is_out && has_one_to_spare(state, view, plan));
-    can_be_skipped && plan.may_leave_behind() && goes_on
+    let can_continue = is_last || (!is_out && has_one_to_spare(state, view, plan));
+    can_be_skipped && plan.may_skip_nodes() && can_continue
 }
 
 /// Returns whether enough voters and databases would remain if one more node went down.
 fn has_one_to_spare(state: &State, view: &ClusterView, plan: &Plan) -> bool {
     let voters = view.voters.values();
-    let able = voters.filter(|voter| voter.caught_up).count();
+    let caught_up_voters = voters.filter(|voter| voter.caught_up).count();
     let hosts = view.hosts.values();
     let healthy = hosts
         .filter(|host| host.fresh_health() == Some(true))
         .count();
     let needed = plan.strategy.min_available_of(state.nodes.len());
-    (able > majority(view.voters.len()) || view.voters.len() < 3) && healthy > needed
+    (caught_up_voters > majority(view.voters.len()) || view.voters.len() < 3) && healthy > needed
 }
 
 /// The conditions that keep a paused plan from continuing.
 #[derive(Debug, Default)]
 struct Obstacles {
-    silent: Vec<Silent>,
+    unreachable: Vec<UnreachableNode>,
     /// Nodes that failed, or that are unhealthy or out of service with no work in progress.
     failed: Vec<NodeName>,
     /// Whether the plan's release is quarantined.
@@ -100,7 +106,7 @@ struct Obstacles {
 
 /// A node whose daemon is unreachable.
 #[derive(Debug)]
-struct Silent {
+struct UnreachableNode {
     node: NodeName,
     /// Whether skipping the node would let the plan continue.
     can_be_skipped: bool,
@@ -109,12 +115,12 @@ struct Silent {
 fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let id = plan.id;
     let why = plan.detail.as_deref().unwrap_or("an operator paused it");
-    let detail = format!("{} is paused: {why}", purpose(plan));
-    let mut wait = Wait::needs_person("paused", &id, detail);
-    for Silent {
+    let detail = format!("{} is paused: {why}", describe_plan(plan));
+    let mut wait = Wait::needs_operator("paused", &id, detail);
+    for UnreachableNode {
         node,
         can_be_skipped,
-    } in &obstacles.silent
+    } in &obstacles.unreachable
     {
         if *can_be_skipped {
             let skip = format!("aegis-updates node skip {node}");
@@ -125,37 +131,45 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
                 format!("on {node}, if the host is up (then check the status again)"),
                 "systemctl start aegis-updates",
             )
-            .help_the_lost(node);
+            .help_lost_host(node);
     }
     let of = match plan.status {
         PlanStatus::Paused { of, .. } => of,
         _ => Direction::Forward,
     };
-    let can_turn = of == Direction::Forward && plan.can_turn();
+    let can_roll_back = of == Direction::Forward && plan.can_roll_back();
     // A blocked plan would pause again as soon as it was resumed.
-    let stands = obstacles.is_quarantined || !obstacles.failed.is_empty();
-    if obstacles.silent.is_empty() && !(stands && can_turn) {
+    let is_blocked = obstacles.is_quarantined || !obstacles.failed.is_empty();
+    if obstacles.unreachable.is_empty() && !(is_blocked && can_roll_back) {
         let when = if plan.cancelling {
             "to finish cancelling it".to_owned()
         } else {
-            format!("to continue to {}", leads_to(plan, of))
+            format!("to continue to {}", describe_destination(plan, of))
         };
-        wait = wait.help(when, resume(plan));
+        wait = wait.help(when, resume_command(plan));
     }
     if plan.past_no_return {
         wait = wait.help_forward();
-    } else if can_turn {
-        let when = format!("to roll back to {}", waiting::before(plan));
+    } else if can_roll_back {
+        let when = format!(
+            "to roll back to {}",
+            waiting::describe_rollback_target(plan)
+        );
         wait = wait.help(when, format!("aegis-updates rollback {id}"));
     }
-    if can_turn && plan.strategy.snapshot && plan.snapshot.is_none() {
-        wait = without_backups(wait, plan, stands);
+    if can_roll_back && plan.strategy.snapshot && plan.snapshot.is_none() {
+        wait = suggest_skipping_backups(wait, plan, is_blocked);
     }
     let failed = |node: &&NodeName| {
         let progress = plan.nodes.get(*node);
         progress.is_some_and(|progress| progress.status.retry().is_ok())
     };
-    match obstacles.failed.iter().find(failed).filter(|_| can_turn) {
+    match obstacles
+        .failed
+        .iter()
+        .find(failed)
+        .filter(|_| can_roll_back)
+    {
         Some(node) => wait.help(
             format!("to retry {node}"),
             format!("aegis-updates node retry {node}"),
@@ -166,33 +180,36 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
 
 /// Suggests how to continue without database backups, which a database that is down cannot take.
 /// `is_blocked` is set if an obstacle kept resuming from being suggested.
-fn without_backups(wait: Wait, plan: &Plan, stands: bool) -> Wait {
+fn suggest_skipping_backups(wait: Wait, plan: &Plan, is_blocked: bool) -> Wait {
     let id = plan.id;
-    let pass = format!("aegis-updates plan override {id} snapshot --reason TEXT");
+    let override_command = format!("aegis-updates plan override {id} snapshot --reason TEXT");
     match plan.overridden.contains(&Gate::Snapshot) {
-        true if stands && plan.cost.began_run_ms.is_none() => {
-            wait.help("to continue without database backups", resume(plan))
+        true if is_blocked && plan.cost.began_run_ms.is_none() => {
+            wait.help("to continue without database backups", resume_command(plan))
         }
         true => wait,
-        false => wait.help("to skip the database backups (then resume the plan)", pass),
+        false => wait.help(
+            "to skip the database backups (then resume the plan)",
+            override_command,
+        ),
     }
 }
 
-fn resume(plan: &Plan) -> String {
+fn resume_command(plan: &Plan) -> String {
     let id = plan.id;
     match plan.status {
         // After a loss of quorum, the operator must choose the direction.
         PlanStatus::Paused {
             of: Direction::Forward,
             quorum_lost: true,
-        } if plan.can_turn() => format!("aegis-updates plan resume {id} --forward"),
+        } if plan.can_roll_back() => format!("aegis-updates plan resume {id} --forward"),
         _ => format!("aegis-updates plan resume {id}"),
     }
 }
 
-fn leads_to(plan: &Plan, of: Direction) -> String {
+fn describe_destination(plan: &Plan, of: Direction) -> String {
     match of {
-        Direction::Forward => to(plan),
+        Direction::Forward => target_versions(plan),
         Direction::Back => "the previous version".to_owned(),
     }
 }

@@ -11,23 +11,23 @@ use crate::fleet::view::{ClusterView, Host};
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::progress::{Progress, Status, Step};
 use crate::state_machine::gates::databases;
-use crate::state_machine::permits::may_permit;
+use crate::state_machine::permits;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::State;
 
 /// Returns an error if the leader must not append `permit` now. The rollback of an unhealthy node
 /// skips the check of the other databases.
-pub fn may(
+pub fn check_permit(
     state: &State,
     view: &ClusterView,
     name: &NodeName,
     permit: &Permit,
 ) -> Result<(), Refusal> {
-    if !view.leads || state.head.term.number != view.term || !state.head.term.opened {
+    if !view.is_leader || state.head.term.number != view.term || !state.head.term.opened {
         return Err(Refusal::NotTheLeader);
     }
     let node = state.node(name)?;
-    may_permit(state, node, permit)?;
+    permits::check_permit(state, node, permit)?;
     let Some(intent) = &node.intent else {
         return Err(Refusal::StaleGeneration {
             node: name.clone(),
@@ -35,16 +35,16 @@ pub fn may(
         });
     };
     let plan = state.plan(intent.plan)?;
-    let shut = |blocked| Refusal::GateShut { blocked };
-    gates::quorum_acknowledged(view).map_err(shut)?;
+    let to_refusal = |blocked| Refusal::GateShut { blocked };
+    gates::quorum_acknowledged(view).map_err(to_refusal)?;
     match intent.goal {
         Goal::Update { .. } if !intent.hard_fork => {
-            gates::members(state, view, node).map_err(shut)?;
+            gates::members(state, view, node).map_err(to_refusal)?;
         }
-        _ if order::is_sick(view, node) => return Ok(()),
+        _ if order::is_unhealthy(view, node) => return Ok(()),
         _ => {}
     }
-    databases(state, &gates::seen(view), plan, node).map_err(shut)
+    databases(state, &gates::fresh_health(view), plan, node).map_err(to_refusal)
 }
 
 /// Delays a database's stop until the other members have applied the cache invalidations up to log
@@ -57,11 +57,11 @@ pub fn cache_barrier(
     state: &State,
     view: &ClusterView,
     name: &NodeName,
-    owed: u64,
+    required_index: u64,
 ) -> Result<(), Refusal> {
     let plan = state
         .live_plan_of(name)
-        .filter(|plan| plan.goes_forward() && !plan.leads_back());
+        .filter(|plan| plan.is_advancing() && !plan.is_rollback_plan());
     let has_waited = |node: &Progress| {
         let step = Some(Step::Swapping);
         node.status == Status::Updating { step }
@@ -73,8 +73,10 @@ pub fn cache_barrier(
     {
         return Ok(());
     }
-    let lags =
-        |host: &Host| host.fresh().is_some() && host.applied.is_some_and(|applied| applied < owed);
+    let lags = |host: &Host| {
+        host.fresh_sample().is_some()
+            && host.applied.is_some_and(|applied| applied < required_index)
+    };
     match view
         .hosts
         .iter()

@@ -6,18 +6,18 @@
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::base::numbers::majority;
-use crate::base::shared::in_order;
-use crate::base::text::few;
+use crate::base::shared::sorted_lookup;
+use crate::base::text::format_names;
 use crate::fleet::view::{ClusterView, Host};
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::Plan;
-use crate::state_machine::commands::{Command, LoseQuorum};
+use crate::state_machine::commands::{Command, RecordQuorumLoss};
 use crate::state_machine::state::State;
 
-/// Returns a `LoseQuorum` command once too many databases have been down for longer than the grace
+/// Returns a `RecordQuorumLoss` command once too many databases have been down for longer than the grace
 /// period. Plans of kind `Rollback` are exempt, because a rollback is the remedy.
-pub fn lost_for_good(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
-    if !plan.can_turn() {
+pub fn declare_loss(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
+    if !plan.can_roll_back() {
         return None;
     }
     let grace = state.head.cluster.as_ref()?.settings.quorum_loss_grace_ms;
@@ -25,14 +25,18 @@ pub fn lost_for_good(state: &State, view: &ClusterView, plan: &Plan) -> Option<C
     let last = lost.get(losses_needed(state, plan).checked_sub(1)?)?;
     let since = last.1;
     let names = lost.iter().map(|(name, _)| name.clone()).collect();
-    (since.0 > grace).then_some(Command::LoseQuorum(LoseQuorum {
+    (since.0 > grace).then_some(Command::RecordQuorumLoss(RecordQuorumLoss {
         plan: plan.id,
         lost: names,
     }))
 }
 
 /// Blocks updates as soon as too many databases are down, without waiting for the grace period.
-pub fn is_being_lost(state: &State, view: &ClusterView, plan: &Plan) -> Result<(), BlockedGate> {
+pub fn check_database_quorum(
+    state: &State,
+    view: &ClusterView,
+    plan: &Plan,
+) -> Result<(), BlockedGate> {
     let lost = lost(state, view);
     if lost.len() < losses_needed(state, plan) {
         return Ok(());
@@ -40,7 +44,10 @@ pub fn is_being_lost(state: &State, view: &ClusterView, plan: &Plan) -> Result<(
     let names: Vec<&str> = lost.iter().map(|(name, _)| name.as_str()).collect();
     Err(BlockedGate::new(
         Gate::QuorumLoss,
-        format!("too few databases are serving; down: {}", few(&names)),
+        format!(
+            "too few databases are serving; down: {}",
+            format_names(&names)
+        ),
     ))
 }
 
@@ -53,11 +60,11 @@ fn losses_needed(state: &State, plan: &Plan) -> usize {
 
 /// Returns the databases that are known to be down and for how long, longest first.
 fn lost(state: &State, view: &ClusterView) -> Vec<(NodeName, Millis)> {
-    let mut host = in_order(&view.hosts);
+    let mut host = sorted_lookup(&view.hosts);
     let mut lost: Vec<(NodeName, Millis)> = state
         .nodes
         .keys()
-        .filter_map(|name| lost_since(host(name)?).map(|since| (name.clone(), since)))
+        .filter_map(|name| down_for(host(name)?).map(|since| (name.clone(), since)))
         .collect();
     lost.sort_by(|(a, since_a), (b, since_b)| since_b.cmp(since_a).then_with(|| a.cmp(b)));
     lost
@@ -65,13 +72,13 @@ fn lost(state: &State, view: &ClusterView) -> Vec<(NodeName, Millis)> {
 
 /// Returns how long a database has been down. It is down if its host reports that, or if the host
 /// is unreachable and the leader's own probe fails. Returns `None` if it is healthy or unknown.
-fn lost_since(host: &Host) -> Option<Millis> {
-    if host.fresh().is_some() {
+fn down_for(host: &Host) -> Option<Millis> {
+    if host.fresh_sample().is_some() {
         return host.unhealthy_for;
     }
     // A successful probe restarts the count.
-    let since = host.served_ago.map_or(host.silent_for, |served_ago| {
-        served_ago.min(host.silent_for)
+    let since = host.served_ago.map_or(host.unreachable_for, |served_ago| {
+        served_ago.min(host.unreachable_for)
     });
     (host.probed == Some(false)).then_some(since)
 }

@@ -8,8 +8,8 @@ use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::base::limits::GRANT_AGE_MAX;
 use crate::decision::decide::Decision;
-use crate::decision::housekeeping::patience;
-use crate::decision::paused::goes_on_without;
+use crate::decision::housekeeping::step_timeout;
+use crate::decision::paused::can_continue_without;
 use crate::decision::waiting::{self, Wait};
 use crate::decision::{gates, handoff, order};
 use crate::fleet::intent::{OthersHealthy, PermitKind};
@@ -20,7 +20,7 @@ use crate::plans::plan::{self, Plan};
 use crate::plans::progress::{Progress, Status, Step};
 use crate::plans::spec::Kind;
 use crate::plans::strategy::{OnNodeFailure, OnUnreachable};
-use crate::state_machine::commands::{Command, FailHandoff, Grant, Purpose};
+use crate::state_machine::commands::{Command, Grant, Purpose, RecordHandoffFailure};
 use crate::state_machine::state::State;
 
 /// Returns the plan's next grant or leadership transfer, or the reasons that it is waiting.
@@ -30,15 +30,15 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
         match &progress.status {
             Status::Pending | Status::Staging => {
                 let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
-                waits.push(if is_heard(view, name) {
+                waits.push(if is_reachable(view, name) {
                     waiting::staging(plan, name, for_ms)
                 } else {
-                    silent(state, view, plan, name)
+                    unreachable_wait(state, view, plan, name)
                 });
             }
-            Status::Updating { .. } => match in_hand(state, view, plan, node) {
+            Status::Updating { .. } => match renew_grant(state, view, plan, node) {
                 Some(command) => return Decision::propose(command),
-                None => waits.push(host_works(state, view, plan, node)),
+                None => waits.push(host_working_wait(state, view, plan, node)),
             },
             _ => {}
         }
@@ -51,26 +51,26 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
 
 /// Returns a new grant for a node in progress that needs one, if its host is reachable and the
 /// checks pass. A node needs one if its grant expired unused, or if an operator released its slot.
-fn in_hand(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Option<Command> {
+fn renew_grant(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Option<Command> {
     let released = node.intent.is_none() && node.slot.is_none();
-    let again = released || is_stale(state, view, node);
-    if !again || node.past_boundary() {
+    let needs_new_grant = released || is_grant_stale(state, view, node);
+    if !needs_new_grant || node.is_past_commit_point() {
         return None;
     }
-    let heard = is_heard(view, &node.name);
-    let (purpose, blocked) = gates_of(state, view, plan, node);
-    (heard && blocked.is_empty()).then(|| grant(view, plan, node, purpose))
+    let reachable = is_reachable(view, &node.name);
+    let (purpose, blocked) = grant_checks(state, view, plan, node);
+    (reachable && blocked.is_empty()).then(|| grant(view, plan, node, purpose))
 }
 
 /// Returns the purpose of a grant for `node` and the checks that block it. In a plan of kind
 /// `Rollback`, an unhealthy node gets the relaxed rollback checks.
-fn gates_of(
+fn grant_checks(
     state: &State,
     view: &ClusterView,
     plan: &Plan,
     node: &Node,
 ) -> (Purpose, Vec<BlockedGate>) {
-    if plan.is_rollback() && order::is_sick(view, node) {
+    if plan.is_running_rollback_plan() && order::is_unhealthy(view, node) {
         let purpose = Purpose::Rollback { marked: true };
         return (purpose, gates::for_rollback(state, view, plan, node));
     }
@@ -80,7 +80,7 @@ fn gates_of(
 
 /// Returns whether the node has an unused grant that can no longer get a drain permit, because it
 /// is too old or from another term.
-pub fn is_stale(state: &State, view: &ClusterView, node: &Node) -> bool {
+pub fn is_grant_stale(state: &State, view: &ClusterView, node: &Node) -> bool {
     let Some(granted) = node
         .intent
         .as_ref()
@@ -90,7 +90,7 @@ pub fn is_stale(state: &State, view: &ClusterView, node: &Node) -> bool {
     };
     let old = granted.term != view.term
         || state.run_ms().saturating_sub(granted.run_ms) > GRANT_AGE_MAX.0;
-    old && node.answered.is_none() && node.permitted(PermitKind::Drain).is_none()
+    old && node.result.is_none() && node.open_permit(PermitKind::Drain).is_none()
 }
 
 fn grant_next(state: &State, view: &ClusterView, plan: &Plan, mut waits: Vec<Wait>) -> Decision {
@@ -98,20 +98,20 @@ fn grant_next(state: &State, view: &ClusterView, plan: &Plan, mut waits: Vec<Wai
         .nodes
         .join(&state.nodes)
         .filter_map(|(_, progress, node)| (progress.status == Status::Staged).then_some(node));
-    let Some(node) = order::first(view, plan.strategy.order, staged) else {
+    let Some(node) = order::first_to_update(view, plan.strategy.order, staged) else {
         return Decision::wait(waits);
     };
-    let (purpose, blocked) = gates_of(state, view, plan, node);
+    let (purpose, blocked) = grant_checks(state, view, plan, node);
     if !blocked.is_empty() {
         waits.extend(waiting::gates(plan.id, &node.name, &blocked));
-        waits.extend(blocked_by_silent(state, view, node));
+        waits.extend(unreachable_slot_holders(state, view, node));
         return Decision {
             waits,
             ..Decision::default()
         };
     }
-    if handoff::is_due(state, view, node) {
-        return hand_over(state, view, plan);
+    if handoff::is_required(state, view, node) {
+        return transfer_leadership(state, view, plan);
     }
     Decision {
         waits,
@@ -121,13 +121,13 @@ fn grant_next(state: &State, view: &ClusterView, plan: &Plan, mut waits: Vec<Wai
 
 /// Transfers leadership away from this member. If no voter can take over, it proposes to record the
 /// failed transfer.
-pub fn hand_over(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
+pub fn transfer_leadership(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     match handoff::target(state, view, plan) {
         Some(target) => Decision {
             handoff: Some(target),
             ..Decision::default()
         },
-        None => Decision::propose(Command::FailHandoff(FailHandoff {
+        None => Decision::propose(Command::RecordHandoffFailure(RecordHandoffFailure {
             target: None,
             reason: "no other voter is caught up and free".to_owned(),
         })),
@@ -143,29 +143,33 @@ pub fn grant(view: &ClusterView, plan: &Plan, node: &Node, purpose: Purpose) -> 
         node: node.name.clone(),
         after: node.generation,
         purpose,
-        others: OthersHealthy::out_of(&mut evidence, &node.name, view.hosts.keys()),
+        others: OthersHealthy::summarize(&mut evidence, &node.name, view.hosts.keys()),
         evidence,
     })
 }
 
 /// The shortest extended verify deadline to suggest. It allows for a database that reads all its
 /// data at startup.
-const LONG: Millis = Millis::seconds(600);
+const EXTENDED_VERIFY_MIN: Millis = Millis::seconds(600);
 
 /// Describes the wait for a host that is working on its node, including what happens if the
 /// database stays unhealthy.
-pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Wait {
+pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Wait {
     if plan.nodes.get(&node.name).is_some_and(Progress::is_drained) {
         let until = plan.until.map_or(0, |until| until.run_ms);
         let left_ms = until.saturating_sub(state.run_ms());
-        let heard = view.hosts.get(&node.name).and_then(Host::fresh).is_some();
+        let reachable = view
+            .hosts
+            .get(&node.name)
+            .and_then(Host::fresh_sample)
+            .is_some();
         return match left_ms {
-            0 if !heard => silent(state, view, plan, &node.name),
+            0 if !reachable => unreachable_wait(state, view, plan, &node.name),
             _ => waiting::drained(&node.name, left_ms),
         };
     }
-    let Some(sample) = view.hosts.get(&node.name).and_then(Host::fresh) else {
-        return silent(state, view, plan, &node.name);
+    let Some(sample) = view.hosts.get(&node.name).and_then(Host::fresh_sample) else {
+        return unreachable_wait(state, view, plan, &node.name);
     };
     let Some(progress) = plan.nodes.get(&node.name) else {
         return waiting::host_working(&node.name, None, None);
@@ -177,30 +181,31 @@ pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
         && step == Some(Step::Soaking)
         && sample.healthy
     {
-        return waiting::host_objects(&node.name, what);
+        return waiting::host_check_failing(&node.name, what);
     }
-    let unwell = sample.remarks.unwell.as_deref().filter(|_| !sample.healthy);
+    let health_error = sample.remarks.unwell.as_deref().filter(|_| !sample.healthy);
     let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
-    let wait = waiting::host_working(&node.name, step, unwell).since(for_ms);
-    let patience = step.and_then(|step| patience(plan, node, step));
-    let Some(patience) = patience.filter(|_| unwell.is_some()) else {
+    let wait = waiting::host_working(&node.name, step, health_error).since(for_ms);
+    let timeout = step.and_then(|step| step_timeout(plan, node, step));
+    let Some(timeout) = timeout.filter(|_| health_error.is_some()) else {
         return wait;
     };
-    let back = progress.rollback_target.as_ref();
-    let back = back.map(|back| match plan.kind {
-        Kind::Restart => waiting::before(plan),
-        Kind::Update | Kind::Drain | Kind::Rollback => back.version.clone(),
+    let rollback_to = progress.rollback_target.as_ref();
+    let rollback_to = rollback_to.map(|rollback_to| match plan.kind {
+        Kind::Restart => waiting::describe_rollback_target(plan),
+        Kind::Update | Kind::Drain | Kind::Rollback => rollback_to.version.clone(),
     });
     // A node that fails during a rollback needs an operator.
-    let goes_on = matches!(progress.status, Status::Updating { .. }) && !plan.leads_back();
-    let back = back.filter(|_| goes_on);
-    let left_ms = patience.0.saturating_sub(for_ms);
+    let is_updating =
+        matches!(progress.status, Status::Updating { .. }) && !plan.is_rollback_plan();
+    let rollback_to = rollback_to.filter(|_| is_updating);
+    let left_ms = timeout.0.saturating_sub(for_ms);
     let on_failure = if plan.past_no_return {
         OnNodeFailure::Pause
     } else {
         plan.strategy.on_node_failure
     };
-    let next = match (back, on_failure) {
+    let next = match (rollback_to, on_failure) {
         (None, _) => "the node needs an operator, unless it recovers first".to_owned(),
         (Some(_), OnNodeFailure::Pause) => {
             "the plan pauses for an operator, unless the node recovers first".to_owned()
@@ -212,8 +217,8 @@ pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     let wait = wait.then(next).within(left_ms);
     match step {
         Some(Step::Verifying) => {
-            let more = Millis(patience.0.saturating_mul(2).max(LONG.0));
-            let edit = format!("plan edit {} --verify-deadline {more}", plan.id);
+            let extended = Millis(timeout.0.saturating_mul(2).max(EXTENDED_VERIFY_MIN.0));
+            let edit = format!("plan edit {} --verify-deadline {extended}", plan.id);
             wait.help("to extend the deadline", format!("aegis-updates {edit}"))
         }
         _ => wait,
@@ -222,36 +227,43 @@ pub fn host_works(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
 
 /// Describes the wait for an unreachable host: how long it has lasted, and what the plan's strategy
 /// does next.
-pub fn silent(state: &State, view: &ClusterView, plan: &Plan, name: &NodeName) -> Wait {
-    let silent_for = view.hosts.get(name).map_or(0, |host| host.silent_for.0);
-    let can_be_skipped = goes_on_without(state, view, plan, name);
+pub fn unreachable_wait(state: &State, view: &ClusterView, plan: &Plan, name: &NodeName) -> Wait {
+    let unreachable_for = view
+        .hosts
+        .get(name)
+        .map_or(0, |host| host.unreachable_for.0);
+    let can_be_skipped = can_continue_without(state, view, plan, name);
     if plan.status != plan::Status::InProgress {
-        return waiting::host_silent(
+        return waiting::host_unreachable(
             name,
             "the plan continues when it is reachable",
             can_be_skipped,
         )
-        .since(silent_for);
+        .since(unreachable_for);
     }
     let next = match plan.strategy.on_unreachable {
         OnUnreachable::Pause => "the plan pauses",
         OnUnreachable::Skip => "the plan skips the node",
     };
-    let left = plan.strategy.unreachable_after.0.saturating_sub(silent_for);
-    let wait = waiting::host_silent(name, next, can_be_skipped);
-    wait.since(silent_for).within(left)
+    let left = plan
+        .strategy
+        .unreachable_after
+        .0
+        .saturating_sub(unreachable_for);
+    let wait = waiting::host_unreachable(name, next, can_be_skipped);
+    wait.since(unreachable_for).within(left)
 }
 
-pub fn is_heard(view: &ClusterView, name: &NodeName) -> bool {
+pub fn is_reachable(view: &ClusterView, name: &NodeName) -> bool {
     let host = view.hosts.get(name);
-    host.is_some_and(|host| host.fresh().is_some())
+    host.is_some_and(|host| host.fresh_sample().is_some())
 }
 
 /// Returns a wait for each unreachable node, other than `candidate`, that holds a slot.
-pub fn blocked_by_silent(state: &State, view: &ClusterView, candidate: &Node) -> Vec<Wait> {
-    let holders = state.slots_besides(&candidate.name);
-    let silent = holders.filter(|node| !is_heard(view, &node.name));
-    silent
-        .map(|node| waiting::slot_held_by_silent(&node.name))
+pub fn unreachable_slot_holders(state: &State, view: &ClusterView, candidate: &Node) -> Vec<Wait> {
+    let holders = state.other_slot_holders(&candidate.name);
+    let unreachable_wait = holders.filter(|node| !is_reachable(view, &node.name));
+    unreachable_wait
+        .map(|node| waiting::slot_holder_unreachable(&node.name))
         .collect()
 }

@@ -6,21 +6,21 @@ use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Sample};
 use crate::policy::Reason;
 use crate::state_machine::commands::release::{leave_revoked, roll_newest};
-use crate::state_machine::commands::{Command, LeaveRevoked, RollNewest};
-use crate::state_machine::starting::ready_to_start;
+use crate::state_machine::commands::{Command, RollBackRevoked, RollNewest};
+use crate::state_machine::starting::check_ready_to_start;
 use crate::state_machine::state::State;
 
 /// Returns the automatic rollback or roll that can start now. A rollback takes priority.
 pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
-    let left = leave_revoked::due(state).map(|(plan, _)| LeaveRevoked { plan: plan.id });
-    let rolled = || {
+    let rollback = leave_revoked::due(state).map(|(plan, _)| RollBackRevoked { plan: plan.id });
+    let roll = || {
         let sha256 = roll_newest::due(state)?.sha256;
         Some(Command::RollNewest(RollNewest { sha256 }))
     };
-    let due = left.map(Command::LeaveRevoked).or_else(rolled)?;
+    let due = rollback.map(Command::RollBackRevoked).or_else(roll)?;
     let names = state.nodes.keys().cloned().collect();
-    ready_to_start(state, &names).ok()?;
-    unwell(state, |name| view.hosts.get(name)?.fresh())
+    check_ready_to_start(state, &names).ok()?;
+    unhealthy_nodes(state, |name| view.hosts.get(name)?.fresh_sample())
         .next()
         .is_none()
         .then_some(due)
@@ -28,25 +28,27 @@ pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
 
 /// Returns a reason for each node that prevents an automatic start because it is unhealthy,
 /// unreachable, not ready or externally changed.
-pub fn unwell<'a>(
+pub fn unhealthy_nodes<'a>(
     state: &'a State,
     sample: impl Fn(&NodeName) -> Option<&'a Sample>,
 ) -> impl Iterator<Item = Reason> {
-    let is_well = move |node: &&Node| {
+    let is_healthy = move |node: &&Node| {
         let serves = sample(&node.name).is_some_and(|sample| sample.healthy && sample.ready);
         serves && node.drifted.is_none()
     };
-    let unwell = state.nodes.values().filter(move |node| !is_well(node));
-    unwell.map(|node| Reason::Unwell(node.name.clone()))
+    let unhealthy_nodes = state.nodes.values().filter(move |node| !is_healthy(node));
+    unhealthy_nodes.map(|node| Reason::Unwell(node.name.clone()))
 }
 
 /// Returns the reasons that would currently keep the newest release from being rolled when its
 /// window opens.
-pub fn against(state: &State, view: &ClusterView) -> Vec<Reason> {
-    let Some((_, mut against)) = roll_newest::against(state) else {
+pub fn blockers(state: &State, view: &ClusterView) -> Vec<Reason> {
+    let Some((_, mut blockers)) = roll_newest::blockers(state) else {
         return Vec::new();
     };
-    against.retain(|reason| !matches!(reason, Reason::Outside(_)));
-    against.extend(unwell(state, |name| view.hosts.get(name)?.fresh()));
-    against
+    blockers.retain(|reason| !matches!(reason, Reason::Outside(_)));
+    blockers.extend(unhealthy_nodes(state, |name| {
+        view.hosts.get(name)?.fresh_sample()
+    }));
+    blockers
 }

@@ -8,7 +8,7 @@ use crate::base::ids::{NodeName, PlanId};
 
 /// The command that replaces an irreversible release with a newer one when a rollback is
 /// impossible.
-pub const FORWARD: &str = "aegis-updates roll VERSION --irreversible --instead";
+pub const ROLL_FORWARD_COMMAND: &str = "aegis-updates roll VERSION --irreversible --instead";
 
 /// A condition that a plan is waiting for, or that needs an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -75,17 +75,17 @@ impl Wait {
     }
 
     /// Creates a condition that clears automatically.
-    pub fn passing(code: &str, subject: &impl ToString, detail: impl Into<String>) -> Self {
+    pub fn transient(code: &str, subject: &impl ToString, detail: impl Into<String>) -> Self {
         Self::new(WaitKind::Passing, code, Some(subject.to_string()), detail)
     }
 
-    pub fn needs_person(code: &str, subject: &impl ToString, detail: impl Into<String>) -> Self {
+    pub fn needs_operator(code: &str, subject: &impl ToString, detail: impl Into<String>) -> Self {
         let subject = Some(subject.to_string());
         Self::new(WaitKind::NeedsPerson, code, subject, detail)
     }
 
     /// Attributes the condition to `plan`, for use when several plans are active.
-    pub fn of_plan(mut self, plan: PlanId) -> Self {
+    pub fn for_plan(mut self, plan: PlanId) -> Self {
         self.plan = Some(plan);
         self.detail = format!("{} ({plan})", self.detail);
         self
@@ -120,19 +120,19 @@ impl Wait {
 
     /// Suggests rolling forward, for a plan that is past its point of no return.
     pub fn help_forward(self) -> Self {
-        self.help("to roll forward to a newer release", FORWARD)
+        self.help("to roll forward to a newer release", ROLL_FORWARD_COMMAND)
     }
 
     /// Suggests starting the daemon of an unreachable host, or removing the host if it is lost.
-    pub fn help_the_silent(self, node: &NodeName) -> Self {
+    pub fn help_unreachable_host(self, node: &NodeName) -> Self {
         self.help(
             format!("on {node}, if the host is up"),
             "systemctl start aegis-updates",
         )
-        .help_the_lost(node)
+        .help_lost_host(node)
     }
 
-    pub fn help_the_lost(self, node: &NodeName) -> Self {
+    pub fn help_lost_host(self, node: &NodeName) -> Self {
         self.help(
             format!("if the host of {node} is permanently lost"),
             format!("aegis-updates cluster remove {node}"),

@@ -10,7 +10,7 @@ use semver::Version;
 pub use super::wait::{Help, Wait, WaitKind};
 use crate::access::replacement::Replacement;
 use crate::base::ids::{NodeName, PlanId};
-use crate::base::text::few;
+use crate::base::text::format_names;
 use crate::fleet::ca_replacement::Phase;
 use crate::plans::gates::BlockedGate;
 use crate::plans::plan::Plan;
@@ -20,7 +20,7 @@ use crate::plans::window::Window;
 use crate::policy::Reason;
 use crate::releases::quarantine::Quarantine;
 use crate::releases::repository::Dispute;
-use crate::state_machine::commands::release::leave_revoked::When;
+use crate::state_machine::commands::release::leave_revoked::RollbackTiming;
 
 pub fn not_leading() -> Wait {
     let detail = "this member is not the leader, or was only just elected";
@@ -36,12 +36,12 @@ pub fn no_leader(code: &str, why: &str) -> Wait {
 }
 
 /// `unreachable` lists the hosts that did not respond, and `why` is the error from one of them.
-pub fn no_quorum(silent: &[&str], why: Option<&str>) -> Wait {
-    let detail = if silent.is_empty() {
+pub fn no_quorum(unreachable: &[&str], why: Option<&str>) -> Wait {
+    let detail = if unreachable.is_empty() {
         "all daemons are reachable, but no leader has been elected yet".to_owned()
     } else {
         let why = why.map_or_else(String::new, |why| format!(" ({why})"));
-        format!("no response from {}{why}", few(silent))
+        format!("no response from {}{why}", format_names(unreachable))
     };
     Wait::new(WaitKind::Offer, "no_quorum", None, detail)
         .then("plans continue when a majority of the daemons is reachable")
@@ -65,7 +65,7 @@ pub fn two_nodes(voter: &str) -> Wait {
 }
 
 pub fn new_settings(nodes: &[&str]) -> Wait {
-    let names = few(nodes);
+    let names = format_names(nodes);
     let detail = format!("the next restart or roll applies changed settings to {names}");
     Wait::new(WaitKind::Offer, "new_settings", None, detail).help(
         "to apply them now",
@@ -75,36 +75,38 @@ pub fn new_settings(nodes: &[&str]) -> Wait {
 
 pub fn staging(plan: &Plan, node: &NodeName, for_ms: u64) -> Wait {
     /// Most downloads finish within this time.
-    const USUAL_MS: u64 = 20_000;
-    let wait = Wait::passing("staging", node, format!("{node} is fetching the release"))
+    const TYPICAL_MS: u64 = 20_000;
+    let wait = Wait::transient("staging", node, format!("{node} is fetching the release"))
         .then("the first update starts when every node has the release")
         .since(for_ms);
-    let elsewhere = format!("aegis-updates plan edit {} --url URL", plan.id);
-    if plan.is_update() && for_ms > USUAL_MS {
-        wait.help("to fetch it from a faster mirror", elsewhere)
+    let edit_command = format!("aegis-updates plan edit {} --url URL", plan.id);
+    if plan.is_update() && for_ms > TYPICAL_MS {
+        wait.help("to fetch it from a faster mirror", edit_command)
     } else {
         wait
     }
 }
 
 /// Describes the current step of a node that has a grant.
-pub fn doing(step: Option<Step>) -> &'static str {
-    step.map_or("next in line", Step::doing)
+pub fn describe_step(step: Option<Step>) -> &'static str {
+    step.map_or("next in line", Step::description)
 }
 
 /// `health_error` is the database's last failed health response. It is shown only in steps in which
 /// the database should be healthy.
-pub fn host_working(node: &NodeName, step: Option<Step>, unwell: Option<&str>) -> Wait {
-    let detail = match unwell.filter(|_| step >= Some(Step::Verifying)) {
-        Some(unwell) => format!("{node} has restarted but is not healthy yet: {unwell}"),
-        None => format!("{node} is {}", doing(step)),
+pub fn host_working(node: &NodeName, step: Option<Step>, health_error: Option<&str>) -> Wait {
+    let detail = match health_error.filter(|_| step >= Some(Step::Verifying)) {
+        Some(health_error) => {
+            format!("{node} has restarted but is not healthy yet: {health_error}")
+        }
+        None => format!("{node} is {}", describe_step(step)),
     };
-    Wait::passing("host_working", node, detail)
+    Wait::transient("host_working", node, detail)
 }
 
 /// The node runs the new release, but a check from its host's configuration file fails.
-pub fn host_objects(node: &NodeName, what: &str) -> Wait {
-    Wait::passing("host_working", node, format!("{node} is serving, but {what}"))
+pub fn host_check_failing(node: &NodeName, what: &str) -> Wait {
+    Wait::transient("host_working", node, format!("{node} is serving, but {what}"))
         .then(format!(
             "no other node is updated until this is resolved. The checks are defined in config.toml on {node}, which is reread for each attempt"
         ))
@@ -136,7 +138,7 @@ pub fn outdated(node: &NodeName) -> Wait {
 /// `left_ms` is the time until the drain ends.
 pub fn drained(node: &NodeName, left_ms: u64) -> Wait {
     let detail = format!("{node} is drained, and its host is ready for maintenance");
-    Wait::passing("drained", node, detail)
+    Wait::transient("drained", node, detail)
         .then("the node returns to rotation automatically")
         .within(left_ms)
         .help(
@@ -147,16 +149,16 @@ pub fn drained(node: &NodeName, left_ms: u64) -> Wait {
 
 /// The plan is waiting for an unreachable host. `next` is what its strategy will do, and
 /// `can_be_skipped` is whether skipping the node would let it continue.
-pub fn host_silent(node: &NodeName, next: &str, can_be_skipped: bool) -> Wait {
+pub fn host_unreachable(node: &NodeName, next: &str, can_be_skipped: bool) -> Wait {
     let detail = format!("the plan is waiting for {node}, whose daemon is unreachable");
-    let wait = Wait::passing("host_silent", node, detail).then(next);
+    let wait = Wait::transient("host_silent", node, detail).then(next);
     if can_be_skipped {
-        wait.help_the_silent(node).help(
+        wait.help_unreachable_host(node).help(
             "to continue without it",
             format!("aegis-updates node skip {node}"),
         )
     } else {
-        wait.help_the_silent(node)
+        wait.help_unreachable_host(node)
     }
 }
 
@@ -167,41 +169,41 @@ pub fn gates<'a>(
     node: &'a NodeName,
     blocked: &'a [BlockedGate],
 ) -> impl Iterator<Item = Wait> + 'a {
-    let can_pass = blocked.iter().all(|shut| shut.gate.can_be_overridden());
-    blocked.iter().map(move |shut| {
-        let code = format!("gate_{}", shut.gate);
-        let detail = format!("{node} is next but is blocked: {}", shut.detail);
-        let mut wait = Wait::passing(&code, node, detail)
+    let can_override = blocked.iter().all(|check| check.gate.can_be_overridden());
+    blocked.iter().map(move |check| {
+        let code = format!("gate_{}", check.gate);
+        let detail = format!("{node} is next but is blocked: {}", check.detail);
+        let mut wait = Wait::transient(&code, node, detail)
             .then("the plan continues as soon as this check passes");
-        if shut.gate.is_asked_for() {
+        if check.gate.is_opt_in() {
             // The plan's author requested this wait and it can be long, so show it with the
             // cluster's status.
             wait.kind = WaitKind::Offer;
         }
-        let pass = || {
+        let override_command = || {
             format!(
                 "aegis-updates plan override {plan} {} --reason TEXT",
-                shut.gate
+                check.gate
             )
         };
-        if can_pass {
-            wait.help("to override the check", pass())
+        if can_override {
+            wait.help("to override the check", override_command())
         } else {
             wait
         }
     })
 }
 
-pub fn slot_held_by_silent(node: &NodeName) -> Wait {
+pub fn slot_holder_unreachable(node: &NodeName) -> Wait {
     let detail = format!("{node} became unreachable while a plan had it out of rotation");
-    Wait::passing("slot_held_by_silent", node, detail)
+    Wait::transient("slot_held_by_silent", node, detail)
         .then("the plan continues when that daemon is reachable again")
-        .help_the_silent(node)
+        .help_unreachable_host(node)
 }
 
 pub fn rollback_notice(plan: &Plan) -> Wait {
     let why = plan.detail.as_deref().unwrap_or("quorum was lost");
-    Wait::passing("rollback_notice", &plan.id, why)
+    Wait::transient("rollback_notice", &plan.id, why)
         .then("every updated node is rolled back")
         .help(
             "to prevent the rollback",
@@ -210,12 +212,12 @@ pub fn rollback_notice(plan: &Plan) -> Wait {
 }
 
 pub fn no_return(plan: &Plan) -> Wait {
-    let to = to(plan);
+    let target_versions = target_versions(plan);
     let detail = if plan.past_no_return {
-        format!("past the point of no return: {to} changes the data irreversibly")
+        format!("past the point of no return: {target_versions} changes the data irreversibly")
     } else {
         format!(
-            "{to} changes the data irreversibly: a rollback is possible only until the first node restarts"
+            "{target_versions} changes the data irreversibly: a rollback is possible only until the first node restarts"
         )
     };
     Wait::new(WaitKind::Offer, "no_return", None, detail)
@@ -223,7 +225,7 @@ pub fn no_return(plan: &Plan) -> Wait {
 
 pub fn cancelling(plan: &Plan) -> Wait {
     let detail = "the plan is being cancelled; any node in progress is finished first";
-    Wait::passing("cancelling", &plan.id, detail)
+    Wait::transient("cancelling", &plan.id, detail)
         .then("the plan then ends")
         .help(
             "to roll it back now",
@@ -233,7 +235,8 @@ pub fn cancelling(plan: &Plan) -> Wait {
 
 pub fn needs_operator(node: &NodeName, why: &str) -> Wait {
     let detail = format!("{node} did not recover: {why}");
-    Wait::passing("needs_operator", node, detail).then("the plan ends when no node is in progress")
+    Wait::transient("needs_operator", node, detail)
+        .then("the plan ends when no node is in progress")
 }
 
 /// `by` lists those who have approved. `missing` lists the specific approvers who are still
@@ -276,7 +279,7 @@ pub fn behind(plan: PlanId, live: PlanId) -> Wait {
 }
 
 /// `serves` is the result of the leader's own probe of the database.
-pub fn daemon_silent(node: &NodeName, serves: Option<bool>) -> Wait {
+pub fn daemon_unreachable(node: &NodeName, serves: Option<bool>) -> Wait {
     let detail = match serves {
         Some(true) => format!("the daemon on {node} is unreachable; its database is still serving"),
         Some(false) => {
@@ -284,12 +287,12 @@ pub fn daemon_silent(node: &NodeName, serves: Option<bool>) -> Wait {
         }
         None => format!("the daemon on {node} is unreachable"),
     };
-    Wait::needs_person("daemon_silent", node, detail).help_the_silent(node)
+    Wait::needs_operator("daemon_silent", node, detail).help_unreachable_host(node)
 }
 
-pub fn other_records(node: &NodeName) -> Wait {
+pub fn state_diverged(node: &NodeName) -> Wait {
     let detail = format!("the cluster state on {node} has diverged from the other members");
-    Wait::needs_person("other_records", node, detail)
+    Wait::needs_operator("other_records", node, detail)
         .then("its disk may be damaged, so it should rejoin the cluster")
         .help(
             "first, remove it",
@@ -305,13 +308,13 @@ pub fn other_records(node: &NodeName) -> Wait {
 
 pub fn database_down(node: &NodeName, why: &str) -> Wait {
     let detail = format!("the database on {node} is unhealthy: {why}");
-    Wait::needs_person("database_down", node, detail)
+    Wait::needs_operator("database_down", node, detail)
         .help(format!("on {node}, to diagnose it"), "aegis-updates doctor")
 }
 
 pub fn drifted(node: &NodeName, what: &str) -> Wait {
     let detail = format!("{node} was changed outside aegis-updates: {what}");
-    Wait::needs_person("drifted", node, detail).help(
+    Wait::needs_operator("drifted", node, detail).help(
         "if the change was intended",
         format!("aegis-updates node accept {node}"),
     )
@@ -319,18 +322,18 @@ pub fn drifted(node: &NodeName, what: &str) -> Wait {
 
 /// `what` is the host's own message, which includes the remedy.
 pub fn host_trouble(node: &NodeName, what: &str) -> Wait {
-    Wait::needs_person("host_trouble", node, format!("{node}: {what}"))
+    Wait::needs_operator("host_trouble", node, format!("{node}: {what}"))
 }
 
-pub fn out_of_balancer(node: &NodeName) -> Wait {
+pub fn out_of_rotation(node: &NodeName) -> Wait {
     let detail = format!("{node} is healthy but out of rotation");
-    Wait::passing("out_of_balancer", node, detail)
+    Wait::transient("out_of_balancer", node, detail)
         .then("its daemon returns it to rotation automatically")
 }
 
 /// `versions` describes which nodes run which version. `on_purpose` is set if they differ only by
 /// scope.
-pub fn mixed(versions: &str, on_purpose: bool) -> Wait {
+pub fn mixed_versions(versions: &str, on_purpose: bool) -> Wait {
     let (kind, detail) = if on_purpose {
         (
             WaitKind::Offer,
@@ -344,12 +347,12 @@ pub fn mixed(versions: &str, on_purpose: bool) -> Wait {
 }
 
 /// `blockers` are the reasons that the release will not be rolled automatically in `window`.
-pub fn released(version: &Version, window: Option<&Window>, against: &[Reason]) -> Wait {
+pub fn release_available(version: &Version, window: Option<&Window>, blockers: &[Reason]) -> Wait {
     let detail = format!("release {version} is available");
     let wait = Wait::new(WaitKind::Offer, "released", None, detail);
-    let reasons: Vec<String> = against.iter().map(ToString::to_string).collect();
+    let reasons: Vec<String> = blockers.iter().map(ToString::to_string).collect();
     let wait = match window {
-        Some(_) if !against.is_empty() => wait.then(format!(
+        Some(_) if !blockers.is_empty() => wait.then(format!(
             "it will not be rolled automatically: {}",
             reasons.join("; ")
         )),
@@ -364,25 +367,25 @@ pub fn released(version: &Version, window: Option<&Window>, against: &[Reason]) 
 pub fn revoked(
     quarantine: &Quarantine,
     nodes: &[&NodeName],
-    leaving: &[(NodeName, When<'_>)],
+    leaving: &[(NodeName, RollbackTiming<'_>)],
 ) -> Wait {
     let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
     let run = if names.len() == 1 { "is" } else { "are" };
-    let (names, version) = (few(&names), &quarantine.version);
+    let (names, version) = (format_names(&names), &quarantine.version);
     let detail = format!("{names} {run} running {version}, which is blocked: {quarantine}");
     let wait = Wait::new(WaitKind::NeedsPerson, "revoked", None, detail);
     let Some((_, first)) = leaving.first() else {
         return wait;
     };
-    let along = leaving.iter().filter(|(_, when)| when == first);
-    let along: Vec<&str> = along.map(|(node, _)| node.as_str()).collect();
+    let same_time = leaving.iter().filter(|(_, when)| when == first);
+    let same_time: Vec<&str> = same_time.map(|(node, _)| node.as_str()).collect();
     let when = match first {
-        When::AtOnce => "as soon as every node is healthy".to_owned(),
-        When::Within(window) => format!("{window} (UTC)"),
+        RollbackTiming::Immediately => "as soon as every node is healthy".to_owned(),
+        RollbackTiming::Within(window) => format!("{window} (UTC)"),
     };
     wait.then(format!(
         "it will be rolled back automatically on {}: {when}",
-        few(&along)
+        format_names(&same_time)
     ))
 }
 
@@ -398,7 +401,7 @@ pub fn disputed(Dispute { version, builder }: &Dispute) -> Wait {
 pub const REPLACING_CA: &str = "replacing_ca";
 
 /// `behind` lists the members that have not completed the phase or are unreachable.
-pub fn replacing_ca(phase: Phase, behind: &[&NodeName]) -> Wait {
+pub fn ca_rotation(phase: Phase, behind: &[&NodeName]) -> Wait {
     let (each, then) = match phase {
         Phase::Trust => ("trusts the new CA", "next, the members switch certificates"),
         Phase::Show => (
@@ -414,7 +417,7 @@ pub fn replacing_ca(phase: Phase, behind: &[&NodeName]) -> Wait {
     let detail = if names.is_empty() {
         format!("the CA is being rotated; every member {each}")
     } else {
-        let names = few(&names);
+        let names = format_names(&names);
         format!("the CA is being rotated; not every member {each} yet: {names}")
     };
     let wait = Wait::new(WaitKind::Passing, REPLACING_CA, None, detail).then(then);
@@ -441,7 +444,7 @@ pub fn held(detail: &str) -> Wait {
     )
 }
 
-pub fn replacement(
+pub fn admin_replacement(
     Replacement {
         old, new, epoch, ..
     }: &Replacement,
@@ -451,8 +454,11 @@ pub fn replacement(
         .help("to show the current epoch", "aegis-updates epoch show")
 }
 
-pub fn watched(nodes: &[&str]) -> Wait {
-    let detail = format!("observe-only (adopted but not armed): {}", few(nodes));
+pub fn observe_only(nodes: &[&str]) -> Wait {
+    let detail = format!(
+        "observe-only (adopted but not armed): {}",
+        format_names(nodes)
+    );
     Wait::new(WaitKind::Offer, "watched", None, detail).help(
         "to allow plans to update them",
         format!("aegis-updates node arm {}", nodes.join(" ")),
@@ -460,26 +466,26 @@ pub fn watched(nodes: &[&str]) -> Wait {
 }
 
 /// Describes a plan, such as `the roll to 1.2.0`.
-pub fn purpose(plan: &Plan) -> String {
+pub fn describe_plan(plan: &Plan) -> String {
     match plan.kind {
-        Kind::Update => format!("the roll to {}", to(plan)),
+        Kind::Update => format!("the roll to {}", target_versions(plan)),
         Kind::Restart => "the restart".to_owned(),
         Kind::Drain => "the drain".to_owned(),
-        Kind::Rollback => format!("the rollback to {}", to(plan)),
+        Kind::Rollback => format!("the rollback to {}", target_versions(plan)),
     }
 }
 
 /// Describes what a failed node is rolled back to: a version or, in a restart, its previous
 /// settings.
-pub fn before(plan: &Plan) -> String {
+pub fn describe_rollback_target(plan: &Plan) -> String {
     match plan.kind {
         Kind::Restart => "the previous settings".to_owned(),
-        Kind::Update | Kind::Drain | Kind::Rollback => from(plan),
+        Kind::Update | Kind::Drain | Kind::Rollback => previous_versions(plan),
     }
 }
 
 /// Returns the plan's target version. A rollback plan can have several.
-pub fn to(plan: &Plan) -> String {
+pub fn target_versions(plan: &Plan) -> String {
     if let Some(release) = &plan.release {
         return release.version.to_string();
     }
@@ -489,7 +495,7 @@ pub fn to(plan: &Plan) -> String {
 }
 
 /// Returns the versions that the nodes ran before the plan, or `?` if no host has reported one.
-pub fn from(plan: &Plan) -> String {
+pub fn previous_versions(plan: &Plan) -> String {
     let release = plan.release.as_ref().map(|release| release.sha256);
     let targets = plan.nodes.values();
     let targets = targets.filter_map(|node| node.rollback_target.as_ref());

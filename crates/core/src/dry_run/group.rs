@@ -2,7 +2,7 @@
 //! immediately.
 
 use super::host::Host;
-use super::{AWAY_MS, Stage, Wrong};
+use super::{Fault, LEADER_OUTAGE_MS, Simulation};
 use crate::access::principal::Principal;
 use crate::base::duration::Millis;
 use crate::base::ids::MemberId;
@@ -11,7 +11,7 @@ use crate::decision::decide::decide;
 use crate::decision::permit;
 use crate::fleet::intent::Permit;
 use crate::fleet::observation::Observation;
-use crate::fleet::view::{self, ClusterView, Heard, Sample, Voter};
+use crate::fleet::view::{self, ClusterView, Liveness, Sample, Voter};
 use crate::host_machine::Input;
 use crate::state_machine::apply::{apply, apply_first_of_term};
 use crate::state_machine::commands::{AcceptPermit, Command, OpenTerm, Tick};
@@ -24,12 +24,12 @@ const DECISIONS_MAX: usize = 100;
 const TICK_MS: u64 = 1_000;
 
 /// A message from a host to the leader.
-pub enum Letter {
+pub enum HostMessage {
     Report(Observation),
     Permit(Permit),
 }
 
-impl Stage {
+impl Simulation {
     /// Commits a command as the leader.
     pub fn submit(&mut self, command: Command) -> Result<Reply, Refusal> {
         self.append(self.leader, command)
@@ -61,7 +61,7 @@ impl Stage {
 
     /// Runs one time step of the leader: appends a tick if it is due, handles host messages and
     /// commits the leader's decisions.
-    pub fn lead(&mut self) {
+    pub fn step_leader(&mut self) {
         if self.now_ms - self.ticked_ms >= TICK_MS {
             self.ticked_ms = self.now_ms;
             // Ignore a rejection. The plan's status shows any consequence.
@@ -100,23 +100,23 @@ impl Stage {
     pub fn deliver(&mut self) {
         if self.no_quorum_until_ms.is_some() {
             // Drop the messages. Hosts resend them.
-            return self.letters.clear();
+            return self.messages.clear();
         }
-        while let Some((from, letter)) = self.letters.pop_front() {
+        while let Some((from, message)) = self.messages.pop_front() {
             let Some(member) = self.hosts.get(&from).map(|host| host.member) else {
                 continue;
             };
-            match letter {
-                Letter::Report(report) => {
+            match message {
+                HostMessage::Report(report) => {
                     let sequence = report.sequence;
                     if self.append(member, Command::Observe(report)).is_err() {
-                        self.tell(&from, Input::ReportRefused { sequence });
+                        self.send(&from, Input::ReportRefused { sequence });
                     }
                 }
-                Letter::Permit(permit) => {
-                    let may = permit::may(&self.state, &self.view(), &from, &permit);
+                HostMessage::Permit(permit) => {
+                    let may = permit::check_permit(&self.state, &self.view(), &from, &permit);
                     let node = from.clone();
-                    let asked = permit.clone();
+                    let requested = permit.clone();
                     let accept = AcceptPermit { node, permit };
                     let may = may
                         .map_err(|refusal| format!("{refusal:?}"))
@@ -125,8 +125,8 @@ impl Stage {
                             accepted.map_err(|refusal| refusal.to_string())
                         });
                     if let Err(reason) = may {
-                        let permit = asked;
-                        self.tell(&from, Input::PermitRefused { permit, reason });
+                        let permit = requested;
+                        self.send(&from, Input::PermitRefused { permit, reason });
                     }
                 }
             }
@@ -134,38 +134,42 @@ impl Stage {
     }
 
     /// Ends an outage when its time is over, by electing a reachable voter.
-    pub fn look_at_quorum(&mut self) {
+    pub fn restore_quorum_if_due(&mut self) {
         let Some(until_ms) = self.no_quorum_until_ms else {
             return;
         };
         if self.now_ms >= until_ms {
             self.no_quorum_until_ms = None;
-            let silent_ms = self.now_ms - self.appended_ms;
-            let there = |host: &&Host| !host.is_silent(self.now_ms);
+            let unreachable_ms = self.now_ms - self.appended_ms;
+            let reachable = |host: &&Host| !host.is_unreachable(self.now_ms);
             let voters = &self.state.head.membership.voters;
-            let mut there = self.hosts.values().filter(there).map(|host| host.member);
-            let next = there.find(|member| voters.contains(member));
-            self.open_term(next.unwrap_or(self.leader), silent_ms);
+            let mut reachable = self
+                .hosts
+                .values()
+                .filter(reachable)
+                .map(|host| host.member);
+            let next = reachable.find(|member| voters.contains(member));
+            self.open_term(next.unwrap_or(self.leader), unreachable_ms);
         }
     }
 
     /// Injects a loss of the leader or the quorum, once. Called when a database stops.
-    pub fn lose_members(&mut self) {
-        let until_ms = match self.wrong {
-            Wrong::LeaderLost => self.now_ms + 500,
-            Wrong::QuorumLost => self.now_ms + 60_000,
+    pub fn inject_member_fault(&mut self) {
+        let until_ms = match self.fault {
+            Fault::LeaderLost => self.now_ms + 500,
+            Fault::QuorumLost => self.now_ms + 60_000,
             _ => return,
         };
-        if std::mem::replace(&mut self.went_wrong, true) {
+        if std::mem::replace(&mut self.fault_injected, true) {
             return;
         }
         self.no_quorum_until_ms = Some(until_ms);
         let (leader, now_ms) = (self.leader, self.now_ms);
         let mut hosts = self.hosts.values_mut();
-        if self.wrong == Wrong::LeaderLost
+        if self.fault == Fault::LeaderLost
             && let Some(host) = hosts.find(|host| host.member == leader)
         {
-            host.away_until_ms = now_ms + AWAY_MS;
+            host.unreachable_until_ms = now_ms + LEADER_OUTAGE_MS;
         }
     }
 
@@ -176,30 +180,32 @@ impl Stage {
         let voter = |member: &MemberId| {
             let mut hosts = self.hosts.values();
             let host = hosts.find(|host| host.member == *member);
-            let caught_up = host.is_some_and(|host| !host.is_silent(self.now_ms));
+            let caught_up = host.is_some_and(|host| !host.is_unreachable(self.now_ms));
             (*member, Voter { caught_up })
         };
         ClusterView {
             me: Some(self.leader),
-            leads: self.state.head.term.opened,
+            is_leader: self.state.head.term.opened,
             term: self.state.head.term.number,
             quorum_ack_age: Some(Millis(0)),
             membership_changing: false,
             voters: voters.map(voter).collect(),
             hosts: hosts
-                .map(|(name, host)| (name.clone(), self.seen(host)))
+                .map(|(name, host)| (name.clone(), self.host_view(host)))
                 .collect(),
         }
     }
 
-    fn seen(&self, host: &Host) -> view::Host {
-        let heard_ms = host.silent_since_ms.map(|since_ms| self.now_ms - since_ms);
-        if let Some(silent_ms) = heard_ms.filter(|_| host.is_silent(self.now_ms)) {
-            let age = Millis(silent_ms);
+    fn host_view(&self, host: &Host) -> view::Host {
+        let last_seen_ms = host
+            .unreachable_since_ms
+            .map(|since_ms| self.now_ms - since_ms);
+        if let Some(unreachable_ms) = last_seen_ms.filter(|_| host.is_unreachable(self.now_ms)) {
+            let age = Millis(unreachable_ms);
             return view::Host {
-                heard: Heard::Silent { age },
-                silent_for: age,
-                probed: (age > HEALTH_AGE_MAX).then_some(host.runs.is_some()),
+                liveness: Liveness::Unreachable { age },
+                unreachable_for: age,
+                probed: (age > HEALTH_AGE_MAX).then_some(host.running.is_some()),
                 ..view::Host::default()
             };
         }
@@ -222,7 +228,7 @@ impl Stage {
             .unhealthy_since_ms
             .map(|since| Millis(self.now_ms - since));
         view::Host {
-            heard: Heard::Lately {
+            liveness: Liveness::Recent {
                 age,
                 sample: sample.into(),
             },

@@ -3,114 +3,115 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::group::Letter;
-use super::{Stage, Wrong};
+use super::group::HostMessage;
+use super::{Fault, Simulation};
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName};
 use crate::fleet::observation::Database;
 use crate::host_machine::{
-    Action, Applied, Done, Effect, Failure, FailureKind, Gave, HealthProbe, Host as Machine, Input,
-    Ledger, Now, Process, Source, advance,
+    Action, AppliedState, BinarySource, Effect, EffectDone, EffectOutput, Failure, FailureKind,
+    HealthProbe, Host as Machine, Input, Ledger, Now, Process, advance,
 };
 
 /// How long a database loads its data before it is healthy.
 const WARM_UP_MS: u64 = 2_000;
 /// With `Fault::DiesLater`, the uptime at which a database becomes unhealthy: after verification,
 /// but before a typical soak ends.
-const FALLS_ILL_MS: u64 = 12_000;
+const UNHEALTHY_AFTER_MS: u64 = 12_000;
 
 /// One simulated host.
 pub struct Host {
     pub member: MemberId,
     pub machine: Machine,
     /// The running binary, or `None` if the database is down.
-    pub runs: Option<Digest>,
+    pub running: Option<Digest>,
     pub ready: bool,
     installed: Digest,
     /// The file beside the install path.
-    aside: Option<Digest>,
+    prepared: Option<Digest>,
     /// The staged and saved binaries.
     files: BTreeSet<Digest>,
     /// Counts the database's starts, and serves as its PID.
-    run: u32,
+    start_count: u32,
     started_ms: u64,
     drained: bool,
     /// The current process is unhealthy, whichever binary it runs.
-    is_ill: bool,
+    is_unhealthy: bool,
     /// The ID, the effect and the completion time of the running effect.
-    acting: Option<(u64, Effect, u64)>,
+    in_flight: Option<(u64, Effect, u64)>,
     pub unhealthy_since_ms: Option<u64>,
-    pub silent_since_ms: Option<u64>,
+    pub unreachable_since_ms: Option<u64>,
     /// The daemon is unreachable until this time. The database keeps running.
-    pub away_until_ms: u64,
+    pub unreachable_until_ms: u64,
     /// The host is down permanently.
     is_lost: bool,
 }
 
 impl Host {
-    pub fn new(name: NodeName, member: MemberId, runs: Digest, is_ill: bool) -> Self {
+    pub fn new(name: NodeName, member: MemberId, runs: Digest, is_unhealthy: bool) -> Self {
         Self {
             member,
             machine: Machine::new(Ledger::new(name)),
-            runs: Some(runs),
+            running: Some(runs),
             ready: true,
             installed: runs,
-            aside: None,
+            prepared: None,
             files: BTreeSet::from([runs]),
-            run: 1,
+            start_count: 1,
             started_ms: 0,
             drained: false,
-            is_ill,
-            acting: None,
+            is_unhealthy,
+            in_flight: None,
             unhealthy_since_ms: None,
-            silent_since_ms: None,
-            away_until_ms: 0,
+            unreachable_since_ms: None,
+            unreachable_until_ms: 0,
             is_lost: false,
         }
     }
 
-    pub const fn is_silent(&self, now_ms: u64) -> bool {
-        self.is_lost || now_ms < self.away_until_ms
+    pub const fn is_unreachable(&self, now_ms: u64) -> bool {
+        self.is_lost || now_ms < self.unreachable_until_ms
     }
 
     const fn process(&self) -> Process {
         Process {
-            pid: self.run,
-            started: self.run as u64,
-            kept: true,
+            pid: self.start_count,
+            started: self.start_count as u64,
+            supervised: true,
         }
     }
 }
 
-impl Stage {
+impl Simulation {
     /// Runs one time step of a host: completes a due effect and sends the driver's periodic inputs.
-    pub fn lap_host(&mut self, name: &NodeName) {
-        let (now_ms, is_cut_off) = (self.now_ms, self.no_quorum_until_ms.is_some());
+    pub fn step_host(&mut self, name: &NodeName) {
+        let (now_ms, is_isolated) = (self.now_ms, self.no_quorum_until_ms.is_some());
         let Some(host) = self.hosts.get_mut(name) else {
             return;
         };
-        if host.is_silent(now_ms) {
-            host.silent_since_ms.get_or_insert(now_ms);
+        if host.is_unreachable(now_ms) {
+            host.unreachable_since_ms.get_or_insert(now_ms);
             return;
         }
-        host.silent_since_ms = None;
-        if let Some((id, act, _)) = host.acting.take_if(|(_, _, ends_ms)| *ends_ms <= now_ms) {
-            let result = self.effect(name, &act);
-            self.tell(name, Input::Done(Done { id, result }));
+        host.unreachable_since_ms = None;
+        if let Some((id, effect, _)) = host.in_flight.take_if(|(_, _, ends_ms)| *ends_ms <= now_ms)
+        {
+            let result = self.apply_effect(name, &effect);
+            self.send(name, Input::EffectDone(EffectDone { id, result }));
         }
-        if !is_cut_off {
-            self.tell(name, Input::Contact { at_ms: now_ms });
+        if !is_isolated {
+            self.send(name, Input::Contact { at_ms: now_ms });
         }
         if let Some(node) = self.state.nodes.get(name) {
-            let applied = Applied::of(node, self.plan(), false);
-            self.tell(name, Input::Applied(applied));
+            let applied = AppliedState::for_node(node, self.plan(), false);
+            self.send(name, Input::AppliedState(applied));
         }
-        self.look(name);
-        self.tell(name, Input::Tick);
+        self.probe(name);
+        self.send(name, Input::Tick);
         self.deliver();
     }
 
-    fn look(&mut self, name: &NodeName) {
+    fn probe(&mut self, name: &NodeName) {
         let Some(host) = self.hosts.get(name) else {
             return;
         };
@@ -118,9 +119,9 @@ impl Stage {
         let is_healthy = database.healthy;
         let probe = HealthProbe {
             at_ms: self.now_ms,
-            answers: is_healthy,
-            unseen: None,
-            process: host.runs.map(|_| host.process()),
+            reports_healthy: is_healthy,
+            process_error: None,
+            process: host.running.map(|_| host.process()),
             database,
             detail: None,
             serves_alone: false,
@@ -134,11 +135,11 @@ impl Stage {
                 host.unhealthy_since_ms.or(Some(now_ms))
             };
         }
-        self.tell(name, Input::HealthProbe(probe));
+        self.send(name, Input::HealthProbe(probe));
     }
 
     /// Passes one input to the host's state machine and performs the resulting actions.
-    pub fn tell(&mut self, name: &NodeName, input: Input) {
+    pub fn send(&mut self, name: &NodeName, input: Input) {
         let now = Now {
             boot: Digest::from_bytes([1; 32]),
             ms: self.now_ms,
@@ -151,20 +152,20 @@ impl Stage {
                 Action::Persist | Action::HealthProbe => {}
                 Action::SetReady(ready) => host.ready = ready,
                 Action::Propose(report) => {
-                    self.letters
-                        .push_back((name.clone(), Letter::Report(report)));
+                    self.messages
+                        .push_back((name.clone(), HostMessage::Report(report)));
                 }
-                Action::Ask(permit) => {
-                    self.letters
-                        .push_back((name.clone(), Letter::Permit(permit)));
+                Action::RequestPermit(permit) => {
+                    self.messages
+                        .push_back((name.clone(), HostMessage::Permit(permit)));
                 }
-                Action::Run { id, act } => {
-                    let ends_ms = self.now_ms + lasts(&act);
-                    host.acting = Some((id, act, ends_ms));
+                Action::Run { id, effect } => {
+                    let ends_ms = self.now_ms + duration_ms(&effect);
+                    host.in_flight = Some((id, effect, ends_ms));
                 }
                 Action::Cancel { .. } => {
-                    if let Some((_, act, ends_ms)) = &mut host.acting
-                        && act.ends_early()
+                    if let Some((_, effect, ends_ms)) = &mut host.in_flight
+                        && effect.is_interruptible()
                     {
                         *ends_ms = self.now_ms;
                     }
@@ -174,10 +175,10 @@ impl Stage {
     }
 
     pub fn database(&self, host: &Host) -> Database {
-        let healthy = host.runs.is_some_and(|runs| self.is_healthy(host, runs));
-        let version = host.runs.and_then(|runs| self.versions.get(&runs));
+        let healthy = host.running.is_some_and(|runs| self.is_healthy(host, runs));
+        let version = host.running.and_then(|runs| self.versions.get(&runs));
         Database {
-            digest: host.runs,
+            digest: host.running,
             installed: Some(host.installed),
             version: version.filter(|_| healthy).cloned(),
             healthy,
@@ -188,12 +189,12 @@ impl Stage {
     fn is_healthy(&self, host: &Host, runs: Digest) -> bool {
         let up_ms = self.now_ms.saturating_sub(host.started_ms);
         let is_new = Some(runs) == self.target;
-        let fails = match self.wrong {
-            Wrong::NeverHealthy => is_new,
-            Wrong::DiesLater => is_new && up_ms >= FALLS_ILL_MS,
+        let fails = match self.fault {
+            Fault::NeverHealthy => is_new,
+            Fault::DiesLater => is_new && up_ms >= UNHEALTHY_AFTER_MS,
             _ => false,
         };
-        !fails && !host.is_ill && up_ms >= WARM_UP_MS
+        !fails && !host.is_unhealthy && up_ms >= WARM_UP_MS
     }
 
     /// Whether every other node of the plan runs the target.
@@ -201,28 +202,28 @@ impl Stage {
         let mut others = self.plan().into_iter().flat_map(|plan| plan.nodes.keys());
         others.all(|other| {
             let host = self.hosts.get(other);
-            other == name || host.is_some_and(|host| host.runs == self.target)
+            other == name || host.is_some_and(|host| host.running == self.target)
         })
     }
 
     /// Applies an effect to the model, unless the injected fault makes it fail.
-    fn effect(&mut self, name: &NodeName, act: &Effect) -> Result<Gave, Failure> {
+    fn apply_effect(&mut self, name: &NodeName, act: &Effect) -> Result<EffectOutput, Failure> {
         if matches!(act, Effect::Stop { .. }) {
-            self.lose_members();
+            self.inject_member_fault();
         }
         let peers = self.peers(name);
-        let (now_ms, wrong, target) = (self.now_ms, self.wrong, self.target);
-        let is_last = wrong == Wrong::LastNeverHealthy && self.is_last(name);
-        if let Some(failure) = self.fails(name, act) {
+        let (now_ms, fault, target) = (self.now_ms, self.fault, self.target);
+        let is_last = fault == Fault::LastNeverHealthy && self.is_last(name);
+        if let Some(failure) = self.injected_failure(name, act) {
             return Err(failure);
         }
         let is_lost =
-            wrong == Wrong::HostLost && matches!(act, Effect::Stop { .. }) && !self.went_wrong;
-        self.went_wrong |= is_lost;
+            fault == Fault::HostLost && matches!(act, Effect::Stop { .. }) && !self.fault_injected;
+        self.fault_injected |= is_lost;
         let Some(host) = self.hosts.get_mut(name) else {
-            return Ok(Gave::Nothing);
+            return Ok(EffectOutput::Nothing);
         };
-        let lacks = |what: &str| Failure::new(FailureKind::Lasting, what);
+        let lacks = |what: &str| Failure::new(FailureKind::Permanent, what);
         match act {
             Effect::WaitDrained { .. }
             | Effect::Flush { .. }
@@ -237,95 +238,96 @@ impl Stage {
             Effect::Undrain => host.drained = false,
             Effect::BackUp { digest, .. } => drop(host.files.insert(*digest)),
             Effect::Prepare { digest, from, .. } => match from {
-                Source::Running => host.aside = host.runs,
-                Source::Staged | Source::Backup => {
-                    host.aside = host.files.get(digest).copied();
+                BinarySource::Running => host.prepared = host.running,
+                BinarySource::Staged | BinarySource::Backup => {
+                    host.prepared = host.files.get(digest).copied();
                 }
             },
-            Effect::RemovePrepared => host.aside = None,
+            Effect::RemovePrepared => host.prepared = None,
             Effect::Swap { digest, .. } if host.installed == *digest => {}
             Effect::Swap { not_after_ms, .. }
                 if not_after_ms.is_some_and(|limit| now_ms > limit) =>
             {
                 return Err(Failure::new(
-                    FailureKind::Lapsed,
+                    FailureKind::LeaseExpired,
                     "the deadline for replacing the binary has passed",
                 ));
             }
-            Effect::Swap { digest, .. } => match host.aside.take() {
+            Effect::Swap { digest, .. } => match host.prepared.take() {
                 Some(aside) if aside == *digest => host.installed = aside,
                 _ => return Err(lacks("no binary is staged next to the install path")),
             },
             Effect::Stop { .. } => {
-                host.runs = None;
+                host.running = None;
                 host.is_lost = is_lost;
             }
             Effect::Start { digest, .. } => {
-                if host.runs.is_none() {
-                    host.runs = Some(host.installed);
-                    host.run += 1;
+                if host.running.is_none() {
+                    host.running = Some(host.installed);
+                    host.start_count += 1;
                     host.started_ms = now_ms;
-                    host.is_ill = is_last && Some(host.installed) == target;
+                    host.is_unhealthy = is_last && Some(host.installed) == target;
                 }
                 let (process, digest) = (host.process(), *digest);
-                return Ok(Gave::Started { process, digest });
+                return Ok(EffectOutput::Started { process, digest });
             }
-            Effect::AskPeers { .. } => return Ok(Gave::Peers(peers)),
+            Effect::AskPeers { .. } => return Ok(EffectOutput::Peers(peers)),
         }
-        Ok(Gave::Nothing)
+        Ok(EffectOutput::Nothing)
     }
 
     /// Returns each healthy peer's `last_seen` value for this host. It increases with each start.
     fn peers(&self, name: &NodeName) -> BTreeMap<String, Option<u64>> {
-        let is_unseen = |host: &Host| self.wrong == Wrong::NeverRejoins && host.runs == self.target;
+        let is_unseen =
+            |host: &Host| self.fault == Fault::NeverRejoins && host.running == self.target;
         let seen = self.hosts.get(name).filter(|host| !is_unseen(host));
-        let run = seen.map_or(0, |host| host.run);
-        let heard = Some(u64::from(run));
+        let run = seen.map_or(0, |host| host.start_count);
+        let last_seen = Some(u64::from(run));
         let others = self.hosts.iter().filter(|(other, host)| {
-            let runs = host.runs.filter(|_| !host.is_lost && *other != name);
+            let runs = host.running.filter(|_| !host.is_lost && *other != name);
             runs.is_some_and(|runs| self.is_healthy(host, runs))
         });
         others
-            .map(|(other, _)| (other.to_string(), heard))
+            .map(|(other, _)| (other.to_string(), last_seen))
             .collect()
     }
 
     /// Returns the injected failure for this effect, if any. The first host to reach the effect
     /// fails on every attempt. Rollbacks never fail.
-    fn fails(&mut self, name: &NodeName, act: &Effect) -> Option<Failure> {
-        use FailureKind::{DiskFull, Lasting, TimedOut};
-        let (kind, what) = match (self.wrong, act) {
-            (Wrong::NotFetched, Effect::Stage { .. }) => (
-                Lasting,
+    fn injected_failure(&mut self, name: &NodeName, effect: &Effect) -> Option<Failure> {
+        use FailureKind::{DiskFull, Permanent, TimedOut};
+        let (kind, what) = match (self.fault, effect) {
+            (Fault::NotFetched, Effect::Stage { .. }) => (
+                Permanent,
                 "the downloaded file does not match the expected digest",
             ),
-            (Wrong::NotBackedUp, Effect::BackUp { .. }) => (DiskFull, "the disk is full"),
-            (Wrong::NotDrained, Effect::Drain { .. })
-            | (Wrong::NotFlushed, Effect::Flush { .. }) => {
-                (Lasting, "the database rejected the request")
+            (Fault::NotBackedUp, Effect::BackUp { .. }) => (DiskFull, "the disk is full"),
+            (Fault::NotDrained, Effect::Drain { .. })
+            | (Fault::NotFlushed, Effect::Flush { .. }) => {
+                (Permanent, "the database rejected the request")
             }
-            (Wrong::NotSwapped, Effect::Swap { .. }) => {
-                (Lasting, "the install directory is read-only")
+            (Fault::NotSwapped, Effect::Swap { .. }) => {
+                (Permanent, "the install directory is read-only")
             }
-            (Wrong::NeverStops, Effect::Stop { .. }) => (TimedOut, "the process is still running"),
-            (Wrong::NeverStarts, Effect::Start { .. }) => {
-                (Lasting, "the process exited immediately")
+            (Fault::NeverStops, Effect::Stop { .. }) => (TimedOut, "the process is still running"),
+            (Fault::NeverStarts, Effect::Start { .. }) => {
+                (Permanent, "the process exited immediately")
             }
             _ => return None,
         };
         let work = self.hosts.get(name)?.machine.ledger.work.as_ref()?;
-        let is_its_turn = work.intent.granted.is_some() || self.wrong == Wrong::NotFetched;
-        if !is_its_turn || work.goes_back() || work.is_answered() {
+        let is_affected = work.intent.granted.is_some() || self.fault == Fault::NotFetched;
+        if !is_affected || work.is_rollback() || work.is_answered() {
             return None;
         }
-        let is_first = self.struck.get_or_insert_with(|| name.clone()) == name;
+        let is_first = self.faulty_node.get_or_insert_with(|| name.clone()) == name;
         is_first.then(|| Failure::new(kind, what))
     }
 }
 
 /// Returns an effect's typical duration on an idle host with a few gigabytes of data.
-const fn lasts(act: &Effect) -> u64 {
-    match act {
+const fn duration_ms(effect: &Effect) -> u64 {
+    match effect {
         Effect::Stage { .. } => 5_000,
         Effect::WaitDrained { .. } | Effect::Flush { .. } | Effect::BackUp { .. } => 1_000,
         Effect::Prepare { .. } => 500,

@@ -14,7 +14,7 @@ mod host;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use group::Letter;
+use group::HostMessage;
 use host::Host;
 
 use crate::base::digest::Digest;
@@ -29,15 +29,15 @@ use crate::state_machine::state::{Reply, State};
 
 /// Larger clusters take too long to simulate.
 pub const NODES_MAX: usize = 50;
-const LAP_MS: u64 = 250;
+const STEP_MS: u64 = 250;
 /// The limit on simulated time. A plan's timeouts expire before it.
-const LONGEST_MS: u64 = 4 * 3_600_000;
+const DURATION_MAX_MS: u64 = 4 * 3_600_000;
 /// How long a lost leader stays unreachable.
-const AWAY_MS: u64 = 20_000;
+const LEADER_OUTAGE_MS: u64 = 20_000;
 
 /// The fault to inject. A fault in a step affects the first node that reaches that step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wrong {
+pub enum Fault {
     Nothing,
     NotFetched,
     NotBackedUp,
@@ -57,20 +57,20 @@ pub enum Wrong {
 
 /// The result of a dry run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Played {
-    pub wrong: Wrong,
+pub struct Outcome {
+    pub fault: Fault,
     pub status: Status,
     pub detail: Option<String>,
     /// The number of nodes that run each version at the end. Lost hosts are not counted.
-    pub runs: BTreeMap<String, usize>,
+    pub nodes_by_version: BTreeMap<String, usize>,
     /// The largest number of nodes that were out of rotation at once.
-    pub away_most: u32,
-    pub took_ms: u64,
+    pub max_out_of_rotation: u32,
+    pub duration_ms: u64,
 }
 
 /// The state of one dry run.
-struct Stage {
-    wrong: Wrong,
+struct Simulation {
+    fault: Fault,
     state: State,
     now_ms: u64,
     /// When the newest entry was appended.
@@ -84,16 +84,16 @@ struct Stage {
     versions: BTreeMap<Digest, String>,
     hosts: BTreeMap<NodeName, Host>,
     /// Messages from hosts that the leader has not handled yet.
-    letters: VecDeque<(NodeName, Letter)>,
+    messages: VecDeque<(NodeName, HostMessage)>,
     /// A one-time fault has already been injected.
-    went_wrong: bool,
+    fault_injected: bool,
     /// The node on which a step fails.
-    struck: Option<NodeName>,
+    faulty_node: Option<NodeName>,
     /// Nothing commits until this time.
     no_quorum_until_ms: Option<u64>,
 }
 
-impl Wrong {
+impl Fault {
     pub const ALL: [Self; 15] = [
         Self::Nothing,
         Self::NotFetched,
@@ -113,7 +113,7 @@ impl Wrong {
     ];
 
     /// Describes the fault as a clause that follows "if".
-    pub const fn told(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::Nothing => "nothing fails",
             Self::NotFetched => "a host cannot fetch the release",
@@ -136,61 +136,61 @@ impl Wrong {
 
 /// Simulates `spec` with one fault, until the plan ends or pauses. `healthy` gives each database's
 /// current health.
-pub fn play(
+pub fn simulate(
     state: &State,
     healthy: &BTreeMap<NodeName, bool>,
     spec: &Spec,
-    wrong: Wrong,
-) -> Result<Played, Refusal> {
-    let mut stage = Stage::new(state, healthy, wrong)?;
+    fault: Fault,
+) -> Result<Outcome, Refusal> {
+    let mut simulation = Simulation::new(state, healthy, fault)?;
     let mut spec = spec.clone();
     // Do not wait for an operator, a maintenance window or a backup.
     (spec.strategy.canary, spec.strategy.window) = (0, None);
     spec.strategy.snapshot = false;
-    stage.target = spec.release.as_ref().map(|release| release.sha256);
+    simulation.target = spec.release.as_ref().map(|release| release.sha256);
     if let Some(release) = &spec.release {
         let version = release.version.to_string();
-        stage.versions.insert(release.sha256, version);
+        simulation.versions.insert(release.sha256, version);
     }
-    let created = stage.submit(Command::CreatePlan(spec))?;
+    let created = simulation.submit(Command::CreatePlan(spec))?;
     let Reply::Plan { id: plan, .. } = created else {
-        return Err(internal("creating a plan returned no plan ID"));
+        return Err(internal_error("creating a plan returned no plan ID"));
     };
-    stage.plan = plan;
+    simulation.plan = plan;
     let revision = None;
-    stage.submit(Command::ExecutePlan(ExecutePlan {
+    simulation.submit(Command::ExecutePlan(ExecutePlan {
         plan,
         revision,
         basis: None,
     }))?;
-    let began_ms = stage.now_ms;
-    while !stage.is_over()? && stage.now_ms - began_ms < LONGEST_MS {
-        stage.lap();
+    let started_ms = simulation.now_ms;
+    while !simulation.is_over()? && simulation.now_ms - started_ms < DURATION_MAX_MS {
+        simulation.step();
     }
-    let plan = stage.state.plan(plan)?;
-    Ok(Played {
-        wrong,
+    let plan = simulation.state.plan(plan)?;
+    Ok(Outcome {
+        fault,
         status: plan.status.clone(),
         detail: plan.detail.clone(),
-        runs: stage.runs(),
-        away_most: plan.cost.away_most,
-        took_ms: stage.now_ms - began_ms,
+        nodes_by_version: simulation.count_versions(),
+        max_out_of_rotation: plan.cost.away_most,
+        duration_ms: simulation.now_ms - started_ms,
     })
 }
 
-fn internal(detail: &str) -> Refusal {
+fn internal_error(detail: &str) -> Refusal {
     Refusal::Internal {
         detail: detail.to_owned(),
     }
 }
 
-impl Stage {
+impl Simulation {
     /// Copies the cluster state without its holds and approval requirements, and creates a model
     /// host for each node.
     fn new(
         state: &State,
         healthy: &BTreeMap<NodeName, bool>,
-        wrong: Wrong,
+        fault: Fault,
     ) -> Result<Self, Refusal> {
         let mut state = state.clone();
         let leader = state.head.term.leader.filter(|_| state.head.term.opened);
@@ -207,11 +207,14 @@ impl Stage {
             if let Some(version) = &node.database.version {
                 versions.insert(runs, version.clone());
             }
-            let is_ill = healthy.get(&name) == Some(&false);
-            hosts.insert(name.clone(), Host::new(name, node.member, runs, is_ill));
+            let is_unhealthy = healthy.get(&name) == Some(&false);
+            hosts.insert(
+                name.clone(),
+                Host::new(name, node.member, runs, is_unhealthy),
+            );
         }
-        let mut stage = Self {
-            wrong,
+        let mut simulation = Self {
+            fault,
             state,
             now_ms: 1_000_000,
             appended_ms: 1_000_000,
@@ -221,16 +224,16 @@ impl Stage {
             target: None,
             versions,
             hosts,
-            letters: VecDeque::new(),
-            went_wrong: false,
-            struck: None,
+            messages: VecDeque::new(),
+            fault_injected: false,
+            faulty_node: None,
             no_quorum_until_ms: None,
         };
-        let names: Vec<NodeName> = stage.hosts.keys().cloned().collect();
+        let names: Vec<NodeName> = simulation.hosts.keys().cloned().collect();
         for name in names {
-            stage.tell(&name, Input::Restarted);
+            simulation.send(&name, Input::Restarted);
         }
-        Ok(stage)
+        Ok(simulation)
     }
 
     /// Whether the plan has ended or is waiting for an operator.
@@ -240,27 +243,27 @@ impl Stage {
     }
 
     /// Advances time by one step and runs every host and then the leader.
-    fn lap(&mut self) {
-        self.now_ms += LAP_MS;
-        self.look_at_quorum();
+    fn step(&mut self) {
+        self.now_ms += STEP_MS;
+        self.restore_quorum_if_due();
         let names: Vec<NodeName> = self.hosts.keys().cloned().collect();
         for name in &names {
-            self.lap_host(name);
+            self.step_host(name);
         }
         if self.no_quorum_until_ms.is_none() {
-            self.lead();
+            self.step_leader();
         }
     }
 
-    fn runs(&self) -> BTreeMap<String, usize> {
+    fn count_versions(&self) -> BTreeMap<String, usize> {
         let mut runs = BTreeMap::new();
-        let digests = self.hosts.values().filter_map(|host| host.runs);
+        let digests = self.hosts.values().filter_map(|host| host.running);
         for digest in digests {
             let version = self.versions.get(&digest);
             let version = version.cloned().unwrap_or_else(|| digest.short());
             // With a short soak, the plan ends before the database becomes unhealthy, so label the
             // version.
-            let version = if self.wrong == Wrong::DiesLater && Some(digest) == self.target {
+            let version = if self.fault == Fault::DiesLater && Some(digest) == self.target {
                 format!("{version} (unhealthy)")
             } else {
                 version

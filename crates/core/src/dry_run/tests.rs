@@ -2,28 +2,28 @@
 
 use std::collections::BTreeMap;
 
-use super::{Wrong, play};
+use super::{Fault, simulate};
 use crate::plans::strategy::{OnNodeFailure, Strategy};
-use crate::state_machine::test_log::{Log, spec};
+use crate::state_machine::test_log::{TestCluster, spec};
 
 /// Returns a line per fault: the final status, the node count per version, and the most nodes out
 /// of rotation at once.
-fn ends(strategy: &Strategy) -> Vec<String> {
-    let log = Log::of(3);
+fn outcomes(strategy: &Strategy) -> Vec<String> {
+    let log = TestCluster::with_nodes(3);
     let healthy = BTreeMap::new();
-    let play = |wrong: Wrong| {
-        let played = play(&log.state, &healthy, &spec(strategy.clone()), wrong).unwrap();
-        let runs = played.runs.iter();
+    let describe = |fault: Fault| {
+        let outcome = simulate(&log.state, &healthy, &spec(strategy.clone()), fault).unwrap();
+        let runs = outcome.nodes_by_version.iter();
         let runs = runs.map(|(version, count)| format!("{version} on {count}"));
         let runs: Vec<String> = runs.collect();
-        let (status, away) = (played.status.name(), played.away_most);
-        format!("{wrong:?}: {status}, {}, {away}", runs.join(" and "))
+        let (status, away) = (outcome.status.name(), outcome.max_out_of_rotation);
+        format!("{fault:?}: {status}, {}, {away}", runs.join(" and "))
     };
-    Wrong::ALL.map(play).into()
+    Fault::ALL.map(describe).into()
 }
 
 #[test]
-fn each_thing_that_goes_wrong_ends_as_the_strategy_says() {
+fn each_fault_ends_as_strategy_specifies() {
     let usual = [
         "Nothing: Completed, 1.1.0 on 3, 1",
         "NotFetched: Failed, 1.0.0 on 3, 0",
@@ -43,15 +43,15 @@ fn each_thing_that_goes_wrong_ends_as_the_strategy_says() {
         "LeaderLost: Completed, 1.1.0 on 3, 1",
         "QuorumLost: RolledBack, 1.0.0 on 3, 1",
     ];
-    assert_eq!(ends(&Strategy::default()), usual);
+    assert_eq!(outcomes(&Strategy::default()), usual);
     let pauses = Strategy {
         on_node_failure: OnNodeFailure::Pause,
         ..Strategy::default()
     };
-    let ends = ends(&pauses);
+    let outcomes = outcomes(&pauses);
     assert_eq!(
-        ends[8],
+        outcomes[8],
         "NeverHealthy: Paused, 1.0.0 on 2 and 1.1.0 on 1, 1"
     );
-    assert_eq!(ends[14], usual[14]);
+    assert_eq!(outcomes[14], usual[14]);
 }

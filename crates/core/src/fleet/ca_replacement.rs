@@ -7,7 +7,7 @@ use crate::base::digest::Digest;
 
 /// A CA rotation in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replacement {
+pub struct CaRotation {
     /// The new CA's certificate.
     pub certificate_pem: String,
     pub step: Step,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, NodeName, PlanId};
-use crate::base::shared::in_order;
+use crate::base::shared::sorted_lookup;
 use crate::plans::data_policy::DataPolicy;
 use crate::plans::deadlines::Deadlines;
 use crate::plans::spec::Binary;
@@ -24,7 +24,7 @@ pub struct Intent {
     pub goal: Goal,
     pub deadlines: Deadlines,
     /// Set if the intent came from a grant. Staging and reverting disrupt nothing and need none.
-    pub granted: Option<Granted>,
+    pub granted: Option<GrantInfo>,
     /// The plan is a hard fork, so its nodes wait for each other before they start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hard_fork: bool,
@@ -90,7 +90,7 @@ pub enum Goal {
 
 /// The Raft term and run time in which the leader allowed the node to be disrupted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Granted {
+pub struct GrantInfo {
     pub term: u64,
     pub run_ms: u64,
     /// Whether the node was healthy at the time of the grant.
@@ -125,38 +125,38 @@ impl OthersHealthy {
 
     /// Removes the healthy nodes, except `granted`, from a long `evidence` list and returns their
     /// summary. `all` is every node of the cluster. Both must be sorted by name.
-    pub fn out_of<'a>(
+    pub fn summarize<'a>(
         evidence: &mut Vec<Evidence>,
-        taken: &NodeName,
+        granted: &NodeName,
         all: impl Iterator<Item = &'a NodeName>,
     ) -> Option<Self> {
         if evidence.len() <= Self::LISTED_MAX {
             return None;
         }
-        let mut heard = in_order(evidence.iter().map(|seen| (&seen.node, ())));
+        let mut find_sample = sorted_lookup(evidence.iter().map(|entry| (&entry.node, ())));
         let unheard = all
-            .filter(move |name| heard(name).is_none())
+            .filter(move |name| find_sample(name).is_none())
             .cloned()
             .collect();
         let healthy: Vec<Evidence> = evidence
-            .extract_if(.., |seen| seen.healthy && seen.node != *taken)
+            .extract_if(.., |entry| entry.healthy && entry.node != *granted)
             .collect();
         Some(Self {
-            names: digest(healthy.iter().map(|seen| &seen.node)),
-            age_ms: healthy.iter().map(|seen| seen.age_ms).max()?,
+            names: digest(healthy.iter().map(|entry| &entry.node)),
+            age_ms: healthy.iter().map(|entry| entry.age_ms).max()?,
             unheard,
         })
     }
 
     /// Returns the nodes that the summary covers, or none if their digest does not match.
-    pub fn named<'a>(
+    pub fn covered_nodes<'a>(
         &self,
         listed: &[Evidence],
         all: impl Iterator<Item = &'a NodeName>,
     ) -> Vec<&'a NodeName> {
         let named: BTreeSet<&NodeName> = listed
             .iter()
-            .map(|seen| &seen.node)
+            .map(|entry| &entry.node)
             .chain(&self.unheard)
             .collect();
         let others: Vec<&NodeName> = all.filter(|name| !named.contains(name)).collect();
@@ -184,7 +184,7 @@ impl Goal {
 
     /// Returns the binary that the database should run once the goal is reached, if the goal
     /// changes it.
-    pub const fn wants(&self) -> Option<&Binary> {
+    pub const fn target_binary(&self) -> Option<&Binary> {
         match self {
             Self::Update { target, .. } | Self::Rollback { target, .. } => Some(target),
             Self::Stage { .. } | Self::Drain | Self::Revert => None,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::intent::{Intent, Permit, PermitKind};
 use super::label::Label;
-use super::observation::{Answer, Database};
+use super::observation::{Database, IntentResult};
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, MemberId, NodeName, PlanId};
 
@@ -32,14 +32,17 @@ pub struct Node {
     pub key: Option<Digest>,
     /// The node is observe-only: it was adopted but not armed, so its database is never touched.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub watched: bool,
+    #[serde(rename = "watched")]
+    pub observe_only: bool,
     /// The generation of the newest intent. It is retained after the intent is removed.
     pub generation: Generation,
     pub intent: Option<Intent>,
     /// The permits accepted since the host last reported the result of its newest generation.
-    pub open: Vec<Permit>,
+    #[serde(rename = "open")]
+    pub open_permits: Vec<Permit>,
     /// The host's result for `generation`, once it is reported.
-    pub answered: Option<Answered>,
+    #[serde(rename = "answered")]
+    pub result: Option<ReportedResult>,
     /// The sequence number of the host's newest report.
     pub sequence: u64,
     /// The database as the host last reported it.
@@ -79,8 +82,8 @@ pub struct Slot {
 
 /// A host's result for one generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answered {
-    pub answer: Answer,
+pub struct ReportedResult {
+    pub answer: IntentResult,
     /// Whether the host acted on its restart permit.
     pub acted: bool,
 }
@@ -99,22 +102,22 @@ impl Node {
     }
 
     /// Returns the open permit of this kind for the newest generation, if there is one.
-    pub fn permitted(&self, kind: PermitKind) -> Option<&Permit> {
-        self.open
+    pub fn open_permit(&self, kind: PermitKind) -> Option<&Permit> {
+        self.open_permits
             .iter()
             .rfind(|permit| permit.kind == kind && permit.generation == self.generation)
     }
 
     /// Returns the binary that the database may be running. If no process was reported, this is the
     /// installed binary, because the process manager restarts a crashed database within moments.
-    pub fn may_run(&self) -> Option<Digest> {
+    pub fn possibly_running_digest(&self) -> Option<Digest> {
         let installed = self.database.installed.filter(|_| self.cutover.is_none());
-        self.runs().or(installed)
+        self.running_digest().or(installed)
     }
 
     /// Returns the binary that the database runs, according to its host's last report or its
     /// hard-fork state.
-    pub const fn runs(&self) -> Option<Digest> {
+    pub const fn running_digest(&self) -> Option<Digest> {
         match self.cutover {
             Some(Cutover::Stopped) => None,
             Some(Cutover::MayStart(digest)) => Some(digest),
@@ -124,14 +127,14 @@ impl Node {
 
     /// Returns whether a restart permit of any generation is open. If so, the binary may have been
     /// swapped and the node can no longer be reverted.
-    pub fn past_boundary(&self) -> bool {
-        self.open
+    pub fn is_past_commit_point(&self) -> bool {
+        self.open_permits
             .iter()
             .any(|permit| permit.kind == PermitKind::Restart)
     }
 
     /// Returns whether the node has an intent whose result the host has not reported.
-    pub const fn is_unanswered(&self) -> bool {
-        self.intent.is_some() && self.answered.is_none()
+    pub const fn has_pending_intent(&self) -> bool {
+        self.intent.is_some() && self.result.is_none()
     }
 }

@@ -40,7 +40,7 @@ impl Database {
     /// Returns whether the database is healthy, runs `wanted` and reports its version.
     pub fn serves(&self, wanted: &Binary) -> bool {
         let version = self.version.as_deref();
-        let version = version.is_some_and(|said| version::same(said, &wanted.version));
+        let version = version.is_some_and(|reported| version::is_same(reported, &wanted.version));
         self.healthy && self.digest == Some(wanted.digest) && version
     }
 }
@@ -57,7 +57,7 @@ pub enum Report {
     Data { notes: Vec<String>, pause: bool },
     /// The newest generation ended with this result, and no older one is running on the host.
     /// `acted` is set if the generation acted on its restart permit.
-    Answered { answer: Answer, acted: bool },
+    Answered { answer: IntentResult, acted: bool },
     /// An event outside any generation, such as an external change or an action taken while
     /// isolated.
     Noticed(Notice),
@@ -65,7 +65,7 @@ pub enum Report {
 
 /// The result of one generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum IntentResult {
     /// The binary is stored on the host and verified.
     Staged,
     /// The database was already healthy on the target binary, so no restart was needed.
@@ -116,7 +116,7 @@ pub enum Notice {
     Changed,
 }
 
-impl Answer {
+impl IntentResult {
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Staged => "staged",

@@ -54,23 +54,23 @@ pub struct Remarks {
 
 /// How recently the leader received a sample from a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Heard {
+pub enum Liveness {
     /// This leader has received no sample yet. That blocks grants, but is not a failure.
     #[default]
     Unknown,
     /// The last sample is older than `HEALTH_AGE_MAX`.
-    Silent { age: Millis },
+    Unreachable { age: Millis },
     /// The host sent a sample recently.
-    Lately { age: Millis, sample: Arc<Sample> },
+    Recent { age: Millis, sample: Arc<Sample> },
 }
 
 /// What the leader knows about one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Host {
-    pub heard: Heard,
+    pub liveness: Liveness,
     /// The time since the last sample or, if there was none in this term, since this leader started
     /// listening.
-    pub silent_for: Millis,
+    pub unreachable_for: Millis,
     /// How long the samples have continuously reported an unhealthy database.
     pub unhealthy_for: Option<Millis>,
     /// The result of the leader's own probe of the database, which runs only while the host is
@@ -79,7 +79,7 @@ pub struct Host {
     /// The time since such a probe last found the database serving.
     pub served_ago: Option<Millis>,
     /// The CA rotation step that the host has completed, according to its newest sample.
-    pub replaced: Option<ca_replacement::Step>,
+    pub ca_rotation_step: Option<ca_replacement::Step>,
     /// The log index that the host's member had applied at that sample. Older daemons do not report
     /// it.
     pub applied: Option<u64>,
@@ -96,7 +96,7 @@ pub struct Voter {
 pub struct ClusterView {
     pub me: Option<MemberId>,
     /// This member is the leader of `term`, and has applied that term's opening entry.
-    pub leads: bool,
+    pub is_leader: bool,
     pub term: u64,
     /// The time since a majority of the voters last acknowledged this leader.
     pub quorum_ack_age: Option<Millis>,
@@ -110,22 +110,22 @@ impl Host {
     /// Returns the database's health according to a recent sample. `None` means unknown, which
     /// callers must treat as unsafe.
     pub fn fresh_health(&self) -> Option<bool> {
-        self.fresh().map(|sample| sample.healthy)
+        self.fresh_sample().map(|sample| sample.healthy)
     }
 
     /// Returns the last sample if it is recent enough to act on.
-    pub fn fresh(&self) -> Option<&Sample> {
-        match &self.heard {
-            Heard::Lately { age, sample } if *age <= HEALTH_AGE_MAX => Some(sample),
+    pub fn fresh_sample(&self) -> Option<&Sample> {
+        match &self.liveness {
+            Liveness::Recent { age, sample } if *age <= HEALTH_AGE_MAX => Some(sample),
             _ => None,
         }
     }
 
     /// Returns the age of the last sample.
     pub const fn age(&self) -> Option<Millis> {
-        match &self.heard {
-            Heard::Lately { age, .. } | Heard::Silent { age } => Some(*age),
-            Heard::Unknown => None,
+        match &self.liveness {
+            Liveness::Recent { age, .. } | Liveness::Unreachable { age } => Some(*age),
+            Liveness::Unknown => None,
         }
     }
 }

@@ -30,10 +30,10 @@ pub enum Action {
     Propose(Observation),
     /// Request a permit (a short lease for a disruptive step). The leader appends it only if its
     /// safety checks pass. The request may be lost, because a new attempt follows.
-    Ask(Permit),
+    RequestPermit(Permit),
     /// Run an effect. Only one is in flight on a host, and it ends with one `Input::EffectDone`
     /// that has the same ID.
-    Run { id: u64, act: Effect },
+    Run { id: u64, effect: Effect },
     /// Ask the running effect to end early. It still ends with an `EffectDone`. An effect that
     /// cannot be interrupted runs to completion.
     Cancel { id: u64 },
@@ -91,7 +91,7 @@ pub enum Effect {
     /// attributes.
     Prepare {
         digest: Digest,
-        from: Source,
+        from: BinarySource,
         timeout: Millis,
     },
     /// Removes the file that `Prepare` wrote.
@@ -114,7 +114,7 @@ pub enum Effect {
     /// the process, not its health. `copy` requests a data-directory copy before the start.
     Start {
         digest: Digest,
-        with: With,
+        with: LaunchConfig,
         copy: Option<DataCopy>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restore: Option<Restore>,
@@ -154,7 +154,7 @@ pub struct Restore {
 /// Selects the settings (if this daemon manages them) and the data with which a database starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum With {
+pub enum LaunchConfig {
     /// The current configuration, applied for this plan.
     Configured { plan: PlanId },
     /// The settings and data that this binary last ran with, because an older binary may not
@@ -165,7 +165,7 @@ pub enum With {
 
 /// Where `Effect::Prepare` copies the binary from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Source {
+pub enum BinarySource {
     /// The file that `Stage` downloaded.
     Staged,
     /// The file that `BackUp` saved.
@@ -180,7 +180,7 @@ impl Effect {
     /// That is safe for effects that only wait or send requests. Effects that write files or start
     /// or stop a process run to completion. Otherwise they could keep changing the host after the
     /// machine considers them finished.
-    pub const fn ends_early(&self) -> bool {
+    pub const fn is_interruptible(&self) -> bool {
         match self {
             Self::Drain { .. }
             | Self::WaitDrained { .. }

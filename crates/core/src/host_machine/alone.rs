@@ -14,96 +14,115 @@
 //! could otherwise go down together. `restore` performs the restore.
 
 use super::input::HealthProbe;
-use super::ledger::{Alone, Owner, Phase, Work};
-use super::turn::{Flow, Turn};
+use super::ledger::{EffectOwner, IsolatedRecovery, Phase, Work};
+use super::turn::{Flow, StepContext};
 use crate::base::limits::ISOLATED_AFTER;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::Answer;
+use crate::fleet::observation::IntentResult;
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Makes one recovery transition. Returns `None` if none is needed and the normal work should
     /// continue.
-    pub fn act_alone(&mut self) -> Option<Flow> {
-        match self.ledger.alone {
-            Some(Alone::Restoring { part, digest }) => return Some(self.restore(part, digest)),
-            Some(Alone::Undoing { part, digest }) => return Some(self.undo(part, digest)),
-            None | Some(Alone::Started { .. } | Alone::Healed | Alone::Restored) => {}
+    pub fn drive_recovery(&mut self) -> Option<Flow> {
+        match self.ledger.recovery {
+            Some(IsolatedRecovery::Restoring { part, digest }) => {
+                return Some(self.drive_restore(part, digest));
+            }
+            Some(IsolatedRecovery::Undoing { part, digest }) => {
+                return Some(self.undo_restore(part, digest));
+            }
+            None
+            | Some(
+                IsolatedRecovery::Started { .. }
+                | IsolatedRecovery::Healed
+                | IsolatedRecovery::Restored,
+            ) => {}
         }
         let applied = self.memory.applied.as_ref();
-        let watched = applied.is_some_and(|applied| applied.watched);
+        let observe_only = applied.is_some_and(|applied| applied.watched);
         if !self.is_isolated() {
-            return (!watched).then(|| self.replace_foreign()).flatten();
+            return (!observe_only)
+                .then(|| self.replace_external_binary())
+                .flatten();
         }
         let probe = self.memory.probe.clone()?;
         match self.ledger.work.clone() {
             Some(work) if work.is_drained() => None,
             // Committed work and a revert run to their end, even without a quorum.
-            Some(work) if work.is_bound() => None,
-            Some(work) if self.holds_back(&work) => Some(self.put_back_for(Answer::Returned {
-                reason: format!("the host saw no Raft commit for {ISOLATED_AFTER}"),
-            })),
-            _ => self.serve_alone(&probe),
+            Some(work) if work.must_finish() => None,
+            Some(work) if self.keeps_out_of_rotation(&work) => {
+                Some(self.revert_and_answer(IntentResult::Returned {
+                    reason: format!("the host saw no Raft commit for {ISOLATED_AFTER}"),
+                }))
+            }
+            _ => self.recover_database(&probe),
         }
     }
 
     /// Whether uncommitted work keeps the node out of rotation, or is about to.
-    fn holds_back(&self, work: &Work) -> bool {
-        let on_the_way = matches!(work.phase, Phase::At(step) if step != Step::Staging);
-        let kept = self.ledger.drained || !self.ledger.ready;
-        on_the_way || (work.phase == Phase::Accepted && kept)
+    fn keeps_out_of_rotation(&self, work: &Work) -> bool {
+        let has_started = matches!(work.phase, Phase::At(step) if step != Step::Staging);
+        let out_of_rotation = self.ledger.drained || !self.ledger.ready;
+        has_started || (work.phase == Phase::Accepted && out_of_rotation)
     }
 
     /// Recovers an unhealthy database on an isolated host.
-    fn serve_alone(&mut self, probe: &HealthProbe) -> Option<Flow> {
+    fn recover_database(&mut self, probe: &HealthProbe) -> Option<Flow> {
         if probe.database.healthy {
             return None;
         }
-        match self.ledger.alone {
-            _ if self.is_amid_cutover() || self.awaits_restore(probe) => None,
-            None if self.failed_past_boundary() => {
-                Some(self.begin_restoring(probe, self.rollback_target()))
+        match self.ledger.recovery {
+            _ if self.is_in_unresolved_hard_fork() || self.awaits_restore(probe) => None,
+            None if self.failed_after_commit_point() => {
+                Some(self.begin_restore(probe, self.rollback_target()))
             }
-            None if probe.is_down() => self.start_alone(probe),
-            Some(Alone::Started { at_ms }) => {
-                let missed = self.had_time_to_serve(at_ms);
+            None if probe.is_down() => self.start_installed_binary(probe),
+            Some(IsolatedRecovery::Started { at_ms }) => {
+                let timed_out = self.startup_timed_out(at_ms);
                 let target = self.rollback_target();
-                missed.then(|| self.begin_restoring(probe, target))
+                timed_out.then(|| self.begin_restore(probe, target))
             }
-            Some(Alone::Healed) => (probe.is_down() || self.is_ill_for_good()).then(|| {
-                self.ledger.alone = None;
-                Flow::Again
-            }),
-            None | Some(Alone::Restoring { .. } | Alone::Undoing { .. } | Alone::Restored) => None,
+            Some(IsolatedRecovery::Healed) => (probe.is_down() || self.is_persistently_unhealthy())
+                .then(|| {
+                    self.ledger.recovery = None;
+                    Flow::Continue
+                }),
+            None
+            | Some(
+                IsolatedRecovery::Restoring { .. }
+                | IsolatedRecovery::Undoing { .. }
+                | IsolatedRecovery::Restored,
+            ) => None,
         }
     }
 
     /// Whether the start and verify timeouts together have elapsed since `since_ms`.
-    fn had_time_to_serve(&self, since_ms: u64) -> bool {
+    fn startup_timed_out(&self, since_ms: u64) -> bool {
         let deadlines = self.deadlines();
         self.elapsed(since_ms) >= deadlines.start.0.saturating_add(deadlines.verify.0)
     }
 
-    fn is_ill_for_good(&self) -> bool {
+    fn is_persistently_unhealthy(&self) -> bool {
         let since_ms = self.memory.unhealthy_since_ms;
-        since_ms.is_some_and(|since_ms| self.had_time_to_serve(since_ms))
+        since_ms.is_some_and(|since_ms| self.startup_timed_out(since_ms))
     }
 
     /// Starts the installed binary, provided that a plan verified it or it ran here before (I5).
     /// Does nothing if an operator stopped the database or the start would discard client writes.
-    fn start_alone(&mut self, probe: &HealthProbe) -> Option<Flow> {
+    fn start_installed_binary(&mut self, probe: &HealthProbe) -> Option<Flow> {
         let digest = probe
             .database
             .installed
             .filter(|_| !probe.managed.is_held)?;
-        let ours =
-            self.ledger.startable().contains(&digest) || self.ledger.known.digest == Some(digest);
-        if !ours || self.has_older_data(digest) {
+        let is_trusted = self.ledger.startable_binaries().contains(&digest)
+            || self.ledger.known.digest == Some(digest);
+        if !is_trusted || self.start_loses_writes(digest) {
             return None;
         }
-        self.ledger.alone = Some(Alone::Started { at_ms: self.now.ms });
-        Some(self.run(Owner::Alone, self.unplanned_start(digest)))
+        self.ledger.recovery = Some(IsolatedRecovery::Started { at_ms: self.now.ms });
+        Some(self.run_effect(EffectOwner::IsolatedRecovery, self.unplanned_start(digest)))
     }
 
     /// Restores the last good binary if an externally installed one stays unhealthy and no operator
@@ -111,7 +130,7 @@ impl Turn<'_> {
     ///
     /// systemd and PM2 start whatever is installed. A bad package upgrade followed by a reboot
     /// could otherwise keep the whole cluster down.
-    fn replace_foreign(&mut self) -> Option<Flow> {
+    fn replace_external_binary(&mut self) -> Option<Flow> {
         let probe = self.memory.probe.clone()?;
         let installed = probe.database.installed;
         let foreign = self
@@ -120,17 +139,17 @@ impl Turn<'_> {
             .filter(|foreign| Some(*foreign) == installed);
         let serves = probe.database.healthy;
         if serves || foreign.is_none() || foreign == self.ledger.accepted {
-            self.ledger.alone = None;
+            self.ledger.recovery = None;
             return None;
         }
-        let in_hand = self.work().is_some_and(|work| !work.is_answered());
-        let tried = self.ledger.alone == Some(Alone::Restored);
-        let waits = in_hand || probe.managed.is_held || !self.is_ill_for_good();
+        let in_progress = self.work().is_some_and(|work| !work.is_answered());
+        let tried = self.ledger.recovery == Some(IsolatedRecovery::Restored);
+        let waits = in_progress || probe.managed.is_held || !self.is_persistently_unhealthy();
         if tried || waits {
             return None;
         }
         let good = self.ledger.good.clone();
-        Some(self.begin_restoring(&probe, good))
+        Some(self.begin_restore(&probe, good))
     }
 
     /// Whether the node is past the commit point of a hard fork whose outcome this host does not
@@ -139,17 +158,17 @@ impl Turn<'_> {
     /// The host must then neither start the database nor return it to rotation, because other nodes
     /// may run the incompatible version. During a rollback, this applies only while the new release
     /// is still running here.
-    pub fn is_amid_cutover(&self) -> bool {
+    pub fn is_in_unresolved_hard_fork(&self) -> bool {
         let probe = self.memory.probe.as_ref();
         let runs = probe.and_then(|probe| probe.database.digest);
         self.work().is_some_and(|work| {
             let serves = match &work.phase {
-                Phase::Answered { answer, .. } => !matches!(answer, Answer::Failed { .. }),
+                Phase::Answered { answer, .. } => !matches!(answer, IntentResult::Failed { .. }),
                 _ => false,
             };
-            let wanted = work.intent.goal.wants().map(|binary| binary.digest);
-            let may_meet_others = work.goes_back() && (runs.is_none() || runs == wanted);
-            work.intent.hard_fork && work.acted && !serves && !may_meet_others
+            let wanted = work.intent.goal.target_binary().map(|binary| binary.digest);
+            let is_compatible = work.is_rollback() && (runs.is_none() || runs == wanted);
+            work.intent.hard_fork && work.acted && !serves && !is_compatible
         })
     }
 
@@ -159,13 +178,13 @@ impl Turn<'_> {
         self.ledger.unrestored.is_some() && self.ledger.unrestored == probe.database.installed
     }
 
-    pub fn failed_past_boundary(&self) -> bool {
+    pub fn failed_after_commit_point(&self) -> bool {
         self.work().is_some_and(|work| {
             work.acted
                 && matches!(
                     work.phase,
                     Phase::Answered {
-                        answer: Answer::Failed { .. },
+                        answer: IntentResult::Failed { .. },
                         ..
                     }
                 )
@@ -184,7 +203,7 @@ impl Turn<'_> {
                 None
             }
             // The other nodes may already run an incompatible version.
-            _ if self.is_amid_cutover() => None,
+            _ if self.is_in_unresolved_hard_fork() => None,
             Some(Goal::Update {
                 irreversible: true, ..
             }) => self.ledger.good.clone(),
@@ -209,8 +228,8 @@ impl Work {
     }
 
     /// Whether the work is past its commit point or is reverting, and so must not be interrupted.
-    fn is_bound(&self) -> bool {
+    fn must_finish(&self) -> bool {
         let past = self.acted && !self.is_answered();
-        past || matches!(self.phase, Phase::PuttingBack(_))
+        past || matches!(self.phase, Phase::Reverting(_))
     }
 }

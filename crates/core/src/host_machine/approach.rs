@@ -4,22 +4,22 @@
 //! These steps precede the commit point, so a failure returns the node to rotation unchanged. A
 //! database that is down is neither drained nor flushed.
 
-use super::action::{Effect, Source};
+use super::action::{BinarySource, Effect};
 use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
-use super::turn::{Flow, Turn};
-use super::work::already;
+use super::turn::{Flow, StepContext};
+use super::work::answer_if_satisfied;
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::Answer;
+use crate::fleet::observation::IntentResult;
 use crate::plans::deadlines::InFlight;
 use crate::plans::progress::Step;
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Takes the node out of rotation. The parts are: 0, fail readiness, wait `drain_grace` for
     /// load balancers to notice, and drain; 1, wait for client connections to close.
-    pub fn draining(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+    pub fn drive_draining(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let deadlines = &work.intent.deadlines;
         let next = match work.intent.goal {
             Goal::Drain => Step::Drained,
@@ -31,11 +31,11 @@ impl Turn<'_> {
             return self.enter(next);
         }
         if let Some(failure) = &work.failure {
-            return self.judge_drain(work, failure);
+            return self.handle_drain_failure(work, failure);
         }
         match work.part {
             0 => {
-                if let Some(answer) = self.probe_again(work) {
+                if let Some(answer) = self.revert_if_recovered(work) {
                     return answer;
                 }
                 self.set_ready(false);
@@ -60,10 +60,10 @@ impl Turn<'_> {
 
     /// Waits until an operator's drain ends. A reboot or a quorum loss does not end it, because
     /// maintenance can cause both and clients must not return in the middle of it.
-    pub fn drained(&mut self) -> Flow {
+    pub fn drive_drained(&mut self) -> Flow {
         let applied = self.memory.applied.as_ref();
         if applied.is_some_and(|applied| applied.drain_over) {
-            self.put_back_for(Answer::Undrained)
+            self.revert_and_answer(IntentResult::Undrained)
         } else {
             Flow::Wait
         }
@@ -71,17 +71,23 @@ impl Turn<'_> {
 
     /// Handles a drain failure. A timeout while waiting for connections is ignored, unless the plan
     /// requires in-flight requests to finish.
-    fn judge_drain(&mut self, work: &Work, failure: &Failure) -> Flow {
+    fn handle_drain_failure(&mut self, work: &Work, failure: &Failure) -> Flow {
         let proceeds = work.intent.deadlines.in_flight != InFlight::Finish;
         if failure.kind == FailureKind::TimedOut && work.part == 1 && proceeds {
             return self.next_part();
         }
-        self.judge_gentle(work, failure, Step::Draining, Class::DrainFailed)
+        self.handle_tolerable_failure(work, failure, Step::Draining, Class::DrainFailed)
     }
 
     /// Handles a failed drain or flush. The failure is ignored if the database is unhealthy or this
     /// is a rollback. Otherwise a broken database could block its own replacement.
-    fn judge_gentle(&mut self, work: &Work, failure: &Failure, step: Step, class: Class) -> Flow {
+    fn handle_tolerable_failure(
+        &mut self,
+        work: &Work,
+        failure: &Failure,
+        step: Step,
+        class: Class,
+    ) -> Flow {
         let Some(probe) = self.fresh_probe() else {
             return Flow::Wait;
         };
@@ -89,15 +95,20 @@ impl Turn<'_> {
         if rollback || !probe.database.healthy {
             return self.next_part();
         }
-        self.fail_act(step, class, failure)
+        self.fail_with_effect_error(step, class, failure)
     }
 
-    pub fn flushing(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+    pub fn drive_flushing(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         if probe.is_down() {
             return self.enter(Step::BackingUp);
         }
         if let Some(failure) = &work.failure {
-            return self.judge_gentle(work, failure, Step::Flushing, Class::FlushFailed);
+            return self.handle_tolerable_failure(
+                work,
+                failure,
+                Step::Flushing,
+                Class::FlushFailed,
+            );
         }
         match work.part {
             0 => self.run_for_work(Effect::Flush {
@@ -109,9 +120,9 @@ impl Turn<'_> {
     }
 
     /// Prepares any files that are still missing (usually none) and starts the data protection.
-    pub fn backing_up(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+    pub fn drive_backing_up(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         match self
-            .lay_out(work, probe)
+            .prepare_files(work, probe)
             .or_else(|| self.protect_data(work))
         {
             Some(flow) => flow,
@@ -124,26 +135,26 @@ impl Turn<'_> {
     ///
     /// Copying large files is slow, so an update first does this while the node still serves. It is
     /// repeated in `BackingUp` if the daemon has restarted since.
-    pub fn lay_out(&mut self, work: &Work, probe: &HealthProbe) -> Option<Flow> {
-        let wanted = work.intent.goal.wants()?.digest;
+    pub fn prepare_files(&mut self, work: &Work, probe: &HealthProbe) -> Option<Flow> {
+        let wanted = work.intent.goal.target_binary()?.digest;
         if let Some(failure) = &work.failure {
-            return Some(self.fail_act(Step::BackingUp, Class::ApplyFailed, failure));
+            return Some(self.fail_with_effect_error(Step::BackingUp, Class::ApplyFailed, failure));
         }
-        let lies = self.memory.verified == Some(wanted);
+        let is_prepared = self.memory.verified == Some(wanted);
         match (work.part, &work.intent.goal) {
             (
                 0,
                 Goal::Update {
                     rollback_target, ..
                 },
-            ) if !(lies && self.ledger.kept == Some(rollback_target.digest)) => {
+            ) if !(is_prepared && self.ledger.backed_up == Some(rollback_target.digest)) => {
                 Some(self.run_for_work(Effect::BackUp {
                     digest: rollback_target.digest,
                     timeout: work.intent.deadlines.backup,
                 }))
             }
             (2.., _) => None,
-            _ if lies || probe.database.installed == Some(wanted) => None,
+            _ if is_prepared || probe.database.installed == Some(wanted) => None,
             _ => Some(self.prepare(work, wanted)),
         }
     }
@@ -155,9 +166,9 @@ impl Turn<'_> {
         self.run_for_work(Effect::Prepare {
             digest: wanted,
             from: match work.intent.goal {
-                Goal::Rollback { .. } => Source::Backup,
+                Goal::Rollback { .. } => BinarySource::Backup,
                 Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain | Goal::Revert => {
-                    Source::Staged
+                    BinarySource::Staged
                 }
             },
             timeout: work.intent.deadlines.backup,
@@ -169,13 +180,13 @@ impl Turn<'_> {
     ///
     /// Such a grant is exempt from the disruption budget, so stopping a recovered node could take
     /// down too many.
-    pub fn probe_again(&mut self, work: &Work) -> Option<Flow> {
+    pub fn revert_if_recovered(&mut self, work: &Work) -> Option<Flow> {
         if !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {
             return None;
         }
         let Some(probe) = self.recent_probe() else {
             return Some(Flow::Wait);
         };
-        already(&work.intent, &probe).map(|answer| self.put_back_for(answer))
+        answer_if_satisfied(&work.intent, &probe).map(|answer| self.revert_and_answer(answer))
     }
 }

@@ -12,9 +12,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
-use super::input::{FailureKind, Gave};
+use super::input::{EffectOutput, FailureKind};
 use super::ledger::{Ledger, Work};
-use super::turn::{Flow, Turn};
+use super::turn::{Flow, StepContext};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
@@ -99,31 +99,35 @@ impl Ledger {
     }
 }
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Returns why a plan may not take over a node that came back with less data. A rollback may,
     /// and so may a plan that restarts the node and accepts a loss.
     pub fn unaccepted_loss(&self, work: &Work, restarts: bool) -> Option<String> {
         let missing = self.ledger.missing_data.as_ref()?;
-        let task = task(work, false)?;
-        let is_allowed = restarts && (task.is_rollback || !task.policy.accept_loss.is_empty());
+        let data_task = data_task(work, false)?;
+        let is_allowed =
+            restarts && (data_task.is_rollback || !data_task.policy.accept_loss.is_empty());
         (!is_allowed).then(|| self.ledger.missing_data_advice(missing))
     }
 
     /// The last part of staging. Returns `None` if the plan has no data checks.
     pub fn rehearse(&mut self, work: &Work) -> Option<Flow> {
-        let task = task(work, self.ledger.is_quiesced)?;
+        let data_task = data_task(work, self.ledger.is_quiesced)?;
         Some(match &work.failure {
-            Some(failure) => self.fail_act(Step::Staging, Class::StagingFailed, failure),
-            None => self.run_for_work(Effect::Data(DataEffect::Rehearse(task))),
+            Some(failure) => {
+                self.fail_with_effect_error(Step::Staging, Class::StagingFailed, failure)
+            }
+            None => self.run_for_work(Effect::Data(DataEffect::Rehearse(data_task))),
         })
     }
 
     /// The last part before the swap. Returns `None` when it is done.
     pub fn protect_data(&mut self, work: &Work) -> Option<Flow> {
-        let task = task(work, self.ledger.is_quiesced).filter(|_| work.protection.is_none())?;
+        let data_task =
+            data_task(work, self.ledger.is_quiesced).filter(|_| work.protection.is_none())?;
         // Persisted first, so that the stored writes are replayed even if the daemon crashes here.
         self.ledger.holds_writes = true;
-        Some(self.run_for_work(Effect::Data(DataEffect::Protect(task))))
+        Some(self.run_for_work(Effect::Data(DataEffect::Protect(data_task))))
     }
 
     /// Runs when the restarted database is healthy. Returns `None` when clients may return.
@@ -145,17 +149,25 @@ impl Turn<'_> {
             };
             return Some(self.run_for_work(Effect::Data(effect)));
         };
-        if compares && failure.kind == FailureKind::Lasting {
+        if compares && failure.kind == FailureKind::Permanent {
             self.ledger.missing_data = Some(failure.detail.clone());
-            return Some(self.fail_act(Step::Verifying, Class::HealthGateFailed, failure));
+            return Some(self.fail_with_effect_error(
+                Step::Verifying,
+                Class::HealthGateFailed,
+                failure,
+            ));
         }
         let deadlines = &work.intent.deadlines;
         if self.elapsed(work.since_ms) >= deadlines.verify.0.saturating_add(deadlines.backup.0) {
-            return Some(self.fail_act(Step::Verifying, Class::RejoinFailed, failure));
+            return Some(self.fail_with_effect_error(
+                Step::Verifying,
+                Class::RejoinFailed,
+                failure,
+            ));
         }
         self.memory.retry_at_ms = self.now.ms.saturating_add(RETRY_PAUSE.0);
-        self.change(|work| work.failure = None);
-        Some(Flow::Again)
+        self.update_work(|work| work.failure = None);
+        Some(Flow::Continue)
     }
 
     /// Whether stored writes can be delivered now. A database with missing data is about to be
@@ -176,13 +188,13 @@ impl Turn<'_> {
     }
 
     /// Records a data effect that succeeded.
-    pub fn data_effect_done(&mut self, effect: &DataEffect, gave: &Gave) {
+    pub fn data_effect_done(&mut self, effect: &DataEffect, output: &EffectOutput) {
         let DataOutcome {
             protection,
             notes,
             pause,
-        } = match gave {
-            Gave::Data(outcome) => outcome.clone(),
+        } = match output {
+            EffectOutput::Data(outcome) => outcome.clone(),
             _ => DataOutcome::default(),
         };
         if pause || !notes.is_empty() {
@@ -193,11 +205,11 @@ impl Turn<'_> {
             DataEffect::Protect(_) => {
                 self.ledger.holds_writes = protection.holds_writes;
                 self.ledger.is_quiesced = protection.compares;
-                self.change(|work| work.protection = Some(protection));
+                self.update_work(|work| work.protection = Some(protection));
             }
             DataEffect::Compare => {
                 self.ledger.missing_data = None;
-                self.change(|work| work.protection.get_or_insert_default().compares = false);
+                self.update_work(|work| work.protection.get_or_insert_default().compares = false);
             }
             DataEffect::Replay => self.ledger.holds_writes = false,
         }
@@ -205,7 +217,7 @@ impl Turn<'_> {
 }
 
 /// Builds the task for this work. Returns `None` if the intent has no data checks.
-fn task(work: &Work, is_quiesced: bool) -> Option<DataTask> {
+fn data_task(work: &Work, is_quiesced: bool) -> Option<DataTask> {
     let intent = &work.intent;
     let (target, is_rollback, needs_no_copy) = match &intent.goal {
         Goal::Stage {

@@ -11,7 +11,7 @@ use super::data_checks::DataOutcome;
 use crate::base::digest::Digest;
 use crate::base::ids::Generation;
 use crate::fleet::intent::{Intent, Permit};
-use crate::fleet::node::{Answered, Node};
+use crate::fleet::node::{Node, ReportedResult};
 use crate::fleet::observation::Database;
 use crate::plans::plan::Plan;
 
@@ -33,11 +33,11 @@ pub enum Input {
     /// Time has passed. Sent several times a second.
     Tick,
     /// The node's replicated state. Sent on every change, and periodically.
-    Applied(Applied),
+    AppliedState(AppliedState),
     HealthProbe(HealthProbe),
     /// The result of an `Action::Run`. Sent exactly once per effect, except for effects that a
     /// previous daemon started.
-    Done(Done),
+    EffectDone(EffectDone),
     /// The permit was rejected, or the leader was unreachable. A granted permit appears in
     /// `AppliedState` instead.
     PermitRefused {
@@ -49,7 +49,7 @@ pub enum Input {
         sequence: u64,
     },
     /// The host made a repair outside any plan, which should be recorded in the journal.
-    Mended {
+    Repaired {
         detail: String,
     },
     /// The boot-time clock when this host last had evidence that the cluster commits: a commit, or
@@ -62,7 +62,7 @@ pub enum Input {
 
 /// The part of the replicated state that concerns this node, as the local member has applied it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Applied {
+pub struct AppliedState {
     /// The node's newest generation. It remains after its intent is removed.
     pub generation: Generation,
     pub intent: Option<Intent>,
@@ -70,7 +70,7 @@ pub struct Applied {
     pub live: bool,
     /// Accepted permits for work whose result has not been reported yet.
     pub open: Vec<Permit>,
-    pub answered: Option<Answered>,
+    pub answered: Option<ReportedResult>,
     /// The sequence number of the newest applied report.
     pub sequence: u64,
     /// An externally installed binary that an operator accepted.
@@ -93,11 +93,13 @@ pub struct HealthProbe {
     /// The database reports itself healthy, whether or not its process was found. Readiness follows
     /// this field.
     #[serde(default)]
-    pub answers: bool,
+    #[serde(rename = "answers")]
+    pub reports_healthy: bool,
     /// Why the process could not be inspected or does not match the configuration. If set, only
     /// `reports_healthy` is meaningful, and the agent does not act on the database.
     #[serde(default)]
-    pub unseen: Option<String>,
+    #[serde(rename = "unseen")]
+    pub process_error: Option<String>,
     /// `None` when no process runs.
     pub process: Option<Process>,
     /// A human-readable reason why the database is unhealthy.
@@ -106,12 +108,12 @@ pub struct HealthProbe {
     #[serde(default)]
     pub serves_alone: bool,
     #[serde(default)]
-    pub managed: Managed,
+    pub managed: ManagerStatus,
 }
 
 /// What the process manager reports about the database, apart from whether it is running.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Managed {
+pub struct ManagerStatus {
     /// The manager's display name, such as `systemd (aegis.service)`.
     pub name: String,
     /// An operator stopped the database through the manager, so the agent must not start it.
@@ -139,20 +141,21 @@ pub struct Process {
     pub started: u64,
     /// The built-in supervisor manages the process, so a new PID after a crash is not an external
     /// change.
-    pub kept: bool,
+    #[serde(rename = "kept")]
+    pub supervised: bool,
 }
 
 /// The result of an effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Done {
+pub struct EffectDone {
     /// The ID from `Action::Run`.
     pub id: u64,
-    pub result: Result<Gave, Failure>,
+    pub result: Result<EffectOutput, Failure>,
 }
 
 /// The value that a successful effect returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Gave {
+pub enum EffectOutput {
     Nothing,
     /// `Effect::Start`: the new process and the digest of its executable.
     Started {
@@ -176,33 +179,36 @@ pub struct Failure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureKind {
     /// A retry may succeed.
-    Passing,
+    #[serde(rename = "Passing")]
+    Transient,
     /// A retry would fail in the same way, for example on a wrong digest or architecture.
-    Lasting,
+    #[serde(rename = "Lasting")]
+    Permanent,
     DiskFull,
     /// The effect exceeded its timeout.
     TimedOut,
     /// The permit's lease (`not_after_ms`) expired before the effect changed anything.
-    Lapsed,
+    #[serde(rename = "Lapsed")]
+    LeaseExpired,
     /// The effect ended early because of `Action::Cancel`.
     Cancelled,
 }
 
-impl Applied {
+impl AppliedState {
     /// Extracts a node's state. `plan` is the plan of the node's newest intent.
-    pub fn of(node: &Node, plan: Option<&Plan>, drain_over: bool) -> Self {
-        let live = plan.is_some_and(|plan| plan.status.is_live());
+    pub fn for_node(node: &Node, plan: Option<&Plan>, drain_over: bool) -> Self {
+        let live = plan.is_some_and(|plan| plan.status.is_active());
         Self {
             drain_over,
-            others_behind: plan.is_some_and(|plan| plan.has_others_behind(&node.name)),
+            others_behind: plan.is_some_and(|plan| plan.has_other_unverified_nodes(&node.name)),
             generation: node.generation,
             intent: node.intent.clone(),
             live,
-            open: node.open.clone(),
-            answered: node.answered.clone(),
+            open: node.open_permits.clone(),
+            answered: node.result.clone(),
             sequence: node.sequence,
             accepted: node.accepted,
-            watched: node.watched,
+            watched: node.observe_only,
         }
     }
 }

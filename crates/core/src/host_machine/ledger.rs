@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use super::action::Effect;
 use super::data_checks::Protection;
 use super::input::{Failure, Process};
-use super::written::Copied;
+use super::written::DataCopyRecord;
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, NodeName};
 use crate::fleet::intent::{Goal, Intent, PermitKind};
-use crate::fleet::observation::{Answer, Database, Observation, Rejoin};
+use crate::fleet::observation::{Database, IntentResult, Observation, Rejoin};
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 
@@ -39,10 +39,12 @@ pub struct Ledger {
     /// reused for a different report.
     pub outbox: Vec<Observation>,
     /// The ID of the newest effect.
-    pub acts: u64,
+    #[serde(rename = "acts")]
+    pub last_effect_id: u64,
     /// The running effect. It is persisted before the effect starts, so a restarted daemon knows
     /// what may have happened.
-    pub flight: Option<Flight>,
+    #[serde(rename = "flight")]
+    pub in_flight: Option<InFlightEffect>,
     /// Whether the agent allows client traffic to the database.
     pub ready: bool,
     /// When `ready` last became false.
@@ -58,7 +60,7 @@ pub struct Ledger {
     pub unrestored: Option<Digest>,
     /// The newest data-directory copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub copied: Option<Copied>,
+    pub copied: Option<DataCopyRecord>,
     /// Replicated writes may be stored and waiting for a replay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub holds_writes: bool,
@@ -74,7 +76,8 @@ pub struct Ledger {
     pub good: Option<Binary>,
     /// The binary most recently saved as a backup, which is independent of the installed file.
     #[serde(default)]
-    pub kept: Option<Digest>,
+    #[serde(rename = "kept")]
+    pub backed_up: Option<Digest>,
     /// A binary that was installed outside aegis-updates.
     #[serde(default)]
     pub foreign: Option<Digest>,
@@ -82,11 +85,12 @@ pub struct Ledger {
     #[serde(default)]
     pub accepted: Option<Digest>,
     /// The expected process and binaries. Any difference is an external change.
-    pub known: Known,
+    pub known: KnownDatabase,
     /// The database state in the newest report.
     pub reported: Option<Database>,
     /// The progress of a recovery outside a plan. It limits recovery to one attempt per isolation.
-    pub alone: Option<Alone>,
+    #[serde(rename = "alone")]
+    pub recovery: Option<IsolatedRecovery>,
 }
 
 /// The host's progress on its newest generation.
@@ -96,7 +100,8 @@ pub struct Work {
     pub phase: Phase,
     /// When the phase was entered.
     pub since_ms: u64,
-    pub ask: Option<Ask>,
+    #[serde(rename = "ask")]
+    pub permit_attempt: Option<PermitAttempt>,
     /// The work has passed its commit point: only this host's answer or a rollback ends it. Set
     /// before the rename, so that a crash cannot hide a swap.
     pub acted: bool,
@@ -113,7 +118,8 @@ pub struct Work {
     pub ran: Option<Digest>,
     /// Each peer's `last_seen` time for this node while the database was down. A later value shows
     /// that the node has rejoined.
-    pub marks: Option<BTreeMap<String, Option<u64>>>,
+    #[serde(rename = "marks")]
+    pub peer_baselines: Option<BTreeMap<String, Option<u64>>>,
     pub rejoin: Option<Rejoin>,
     /// `None` until `DataEffect::Protect` has run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -127,17 +133,18 @@ pub enum Phase {
     Accepted,
     At(Step),
     /// Returning the node to rotation unchanged. The answer, if any, is reported afterwards.
-    PuttingBack(Option<Answer>),
+    #[serde(rename = "PuttingBack")]
+    Reverting(Option<IntentResult>),
     /// The work has ended. `database` is the state included in the newest report of the answer.
     Answered {
-        answer: Answer,
+        answer: IntentResult,
         database: Database,
     },
 }
 
 /// The newest request for a permit, the short lease that allows a disruptive step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ask {
+pub struct PermitAttempt {
     pub kind: PermitKind,
     pub attempt: u64,
     /// When this attempt was sent, or `None` if that was before a reboot.
@@ -152,26 +159,28 @@ pub struct Ask {
 
 /// An effect that has started and has not returned a result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Flight {
+pub struct InFlightEffect {
     pub id: u64,
     pub act: Effect,
-    pub owner: Owner,
+    pub owner: EffectOwner,
 }
 
 /// The part of the machine that started an effect and handles its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Owner {
+pub enum EffectOwner {
     Work,
     /// Cleanup outside any work, such as an undrain.
-    Tidying,
+    #[serde(rename = "Tidying")]
+    Cleanup,
     /// Recovery outside a plan. See `isolation`.
-    Alone,
+    #[serde(rename = "Alone")]
+    IsolatedRecovery,
 }
 
 /// The database's expected identity. A field is `None` if it has not been probed since the agent
 /// changed it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct KnownDatabase {
     pub process: Option<Process>,
     pub digest: Option<Digest>,
     pub installed: Option<Digest>,
@@ -180,7 +189,7 @@ pub struct Known {
 /// The progress of a recovery that the host performs outside a plan, usually because it has no
 /// quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Alone {
+pub enum IsolatedRecovery {
     /// The installed binary was started at this time.
     Started { at_ms: u64 },
     /// The rollback target is being restored, and `part` parts are complete.
@@ -204,8 +213,8 @@ impl Ledger {
             attempts: 0,
             sequence: 0,
             outbox: Vec::new(),
-            acts: 0,
-            flight: None,
+            last_effect_id: 0,
+            in_flight: None,
             ready: true,
             unready_ms: 0,
             drained: false,
@@ -217,18 +226,18 @@ impl Ledger {
             is_quiesced: false,
             missing_data: None,
             good: None,
-            kept: None,
+            backed_up: None,
             foreign: None,
             accepted: None,
-            known: Known::default(),
+            known: KnownDatabase::default(),
             reported: None,
-            alone: None,
+            recovery: None,
         }
     }
 
     /// Converts the ledger for a host that rejoins as a new member. Generations and reports start
     /// over, and facts about the host's files and database are kept.
-    pub fn of_new_member(self) -> Self {
+    pub fn reset_for_new_member(self) -> Self {
         Self {
             boot: self.boot,
             ready: self.ready,
@@ -240,7 +249,7 @@ impl Ledger {
             holds_writes: self.holds_writes,
             missing_data: self.missing_data,
             good: self.good,
-            kept: self.kept,
+            backed_up: self.backed_up,
             foreign: self.foreign,
             accepted: self.accepted,
             known: self.known,
@@ -260,10 +269,12 @@ impl Ledger {
     ///
     /// The list prevents an unverified binary from being started (I5). It omits the rollback target
     /// of an irreversible update, which could corrupt the migrated data.
-    pub fn startable(&self) -> Vec<Digest> {
+    pub fn startable_binaries(&self) -> Vec<Digest> {
         let good = self.good.as_ref().map(|good| good.digest);
         let goal = self.work.as_ref().map(|work| &work.intent.goal);
-        let wanted = goal.and_then(Goal::wants).map(|binary| binary.digest);
+        let wanted = goal
+            .and_then(Goal::target_binary)
+            .map(|binary| binary.digest);
         let target = goal.and_then(|goal| match goal {
             Goal::Update {
                 rollback_target,
@@ -285,13 +296,18 @@ impl Ledger {
     ///
     /// This includes the staged target. A node can wait hours for its update, and a release that an
     /// earlier plan staged would otherwise be pruned as the oldest file.
-    pub fn needed(&self) -> BTreeSet<Digest> {
+    pub fn needed_binaries(&self) -> BTreeSet<Digest> {
         let staged = self.work.as_ref().and_then(|work| match &work.intent.goal {
             Goal::Stage { target, .. } => Some(target.digest),
             _ => None,
         });
-        let known = [self.known.digest, self.known.installed, self.kept, staged];
-        let needed = self.startable().into_iter();
+        let known = [
+            self.known.digest,
+            self.known.installed,
+            self.backed_up,
+            staged,
+        ];
+        let needed = self.startable_binaries().into_iter();
         needed.chain(known.into_iter().flatten()).collect()
     }
 }

@@ -3,7 +3,7 @@
 //! `Memory` holds the latest probe, counters and retry times. It is lost when the daemon exits, and
 //! rebuilt from new inputs.
 
-use super::input::{Applied, HealthProbe};
+use super::input::{AppliedState, HealthProbe};
 use super::ledger::{Ledger, Phase};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
@@ -14,7 +14,7 @@ use crate::plans::progress::Step;
 const PROBE_INTERVAL: Millis = Millis(250);
 const PROBE_TIMEOUT: Millis = Millis(2_000);
 /// Two crashes within this time are a crash loop, which ends when the database stays up this long.
-const RESTLESS: Millis = Millis(60_000);
+const CRASH_LOOP_WINDOW: Millis = Millis(60_000);
 /// No rule counts more restarts than this.
 const RESTARTS_KEPT: usize = 3;
 
@@ -29,15 +29,15 @@ pub struct Host {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Memory {
     /// Whether `Input::Restarted` has been received. `started_ms` is when.
-    pub awake: bool,
+    pub started: bool,
     pub started_ms: u64,
-    pub applied: Option<Applied>,
+    pub applied: Option<AppliedState>,
     pub probe: Option<HealthProbe>,
     /// When the daemon started or the last effect ended. An earlier probe may not reflect that
     /// change.
     pub changed_ms: u64,
     /// A probe was requested and has not arrived yet.
-    pub probe_asked: bool,
+    pub probe_requested: bool,
     /// The time and binary of recent restarts that this agent did not cause, oldest first.
     pub restarts: Vec<(u64, Option<Digest>)>,
     /// The process manager's restart count when it was first read after a planned start.
@@ -63,16 +63,16 @@ pub struct Memory {
     /// The work does not continue before this time.
     pub retry_at_ms: u64,
     /// The earliest time to retry saving a copy of the running binary.
-    pub keep_at_ms: u64,
+    pub backup_retry_at_ms: u64,
     /// The generation after whose failure the database was already started once.
-    pub brought_up: Option<Generation>,
+    pub restarted_for: Option<Generation>,
     /// When the cluster was last known to commit.
     pub contact_ms: Option<u64>,
 }
 
 impl Memory {
     /// Records an unplanned restart that `probe` revealed.
-    pub fn restarted(&mut self, probe: &HealthProbe) {
+    pub fn record_restart(&mut self, probe: &HealthProbe) {
         self.restarts.push((probe.at_ms, probe.database.digest));
         let surplus = self.restarts.len().saturating_sub(RESTARTS_KEPT);
         self.restarts.drain(..surplus);
@@ -83,18 +83,18 @@ impl Memory {
     /// A crash-looping database is up most of the time, so plans would otherwise treat it as
     /// healthy. Only crashes of the running binary count, so that a bad release cannot fail the
     /// rollback that replaces it.
-    pub fn judged(&self, mut probe: HealthProbe) -> HealthProbe {
-        let own = self.restarts.iter();
-        let own = own.filter(|(_, digest)| *digest == probe.database.digest);
-        let own: Vec<u64> = own.map(|(at_ms, _)| *at_ms).collect();
-        let is_restless = match own[..] {
+    pub fn flag_crash_loop(&self, mut probe: HealthProbe) -> HealthProbe {
+        let restart_times = self.restarts.iter();
+        let restart_times = restart_times.filter(|(_, digest)| *digest == probe.database.digest);
+        let restart_times: Vec<u64> = restart_times.map(|(at_ms, _)| *at_ms).collect();
+        let is_crash_looping = match restart_times[..] {
             [.., before, last] => {
-                last.saturating_sub(before) <= RESTLESS.0
-                    && probe.at_ms.saturating_sub(last) < RESTLESS.0
+                last.saturating_sub(before) <= CRASH_LOOP_WINDOW.0
+                    && probe.at_ms.saturating_sub(last) < CRASH_LOOP_WINDOW.0
             }
             _ => false,
         };
-        if is_restless && probe.database.healthy {
+        if is_crash_looping && probe.database.healthy {
             probe.database.healthy = false;
             let why = "restarted unexpectedly twice within a minute; unhealthy until it stays up for one minute";
             probe.detail = Some(why.to_owned());
@@ -114,21 +114,21 @@ impl Host {
 
     /// Returns the probe interval and the probe timeout. The plan's interval applies from
     /// `Verifying` on.
-    pub fn probe_pace(&self) -> (Millis, Millis) {
+    pub fn probe_timing(&self) -> (Millis, Millis) {
         let deadlines = self.ledger.work.as_ref().map(|work| &work.intent.deadlines);
-        let proving = self
+        let verifying = self
             .ledger
             .step()
             .is_some_and(|step| step >= Step::Verifying);
         let timeout = deadlines.map_or(PROBE_TIMEOUT, |deadlines| deadlines.health_timeout);
-        match deadlines.filter(|_| proving) {
+        match deadlines.filter(|_| verifying) {
             Some(deadlines) => (deadlines.health_interval, timeout),
             None => (PROBE_INTERVAL, timeout),
         }
     }
 
     /// Returns the next time after `now_ms` at which a timed wait ends, if there is one.
-    pub fn due_ms(&self, now_ms: u64) -> Option<u64> {
+    pub fn next_wakeup_ms(&self, now_ms: u64) -> Option<u64> {
         let retry_ms = Some(self.memory.retry_at_ms);
         let times = [retry_ms, self.wait_ends_ms()].into_iter().flatten();
         times.filter(|due_ms| *due_ms > now_ms).min()

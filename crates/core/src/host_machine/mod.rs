@@ -82,10 +82,11 @@ mod restoring;
 
 mod data_checks;
 
-pub use action::{Action, DataCopy, Effect, Restore, Source, With};
+pub use action::{Action, BinarySource, DataCopy, Effect, LaunchConfig, Restore};
 pub use data_checks::{DataEffect, DataOutcome, DataTask, Protection};
 pub use input::{
-    Applied, Done, Failure, FailureKind, Gave, HealthProbe, Input, Managed, Now, Process,
+    AppliedState, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe, Input,
+    ManagerStatus, Now, Process,
 };
 pub use ledger::Ledger;
 #[cfg(feature = "testing")]

@@ -8,20 +8,20 @@
 
 use super::action::{Action, Effect};
 use super::data_checks::DataEffect;
-use super::input::Applied;
-use super::ledger::{Alone, Ask, Owner, Phase, Work};
-use super::turn::Turn;
+use super::input::AppliedState;
+use super::ledger::{EffectOwner, IsolatedRecovery, PermitAttempt, Phase, Work};
+use super::turn::StepContext;
 use crate::base::duration::Millis;
 use crate::base::limits::{PERMIT_LEASE, PERMIT_WAIT};
 use crate::fleet::intent::{Goal, Intent, Permit, PermitKind};
 
 /// The delay before a rejected permit is requested again. The safety checks change over about a
 /// second, so faster retries would not help.
-const ASK_PACE: Millis = Millis(1_000);
+const PERMIT_RETRY_INTERVAL: Millis = Millis(1_000);
 
 /// The state of a permit request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Permitted {
+pub(super) enum PermitStatus {
     /// The newest attempt is committed, and its lease is valid until `not_after_ms`.
     Granted {
         not_after_ms: u64,
@@ -33,23 +33,23 @@ pub(super) enum Permitted {
     },
 }
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Handles an update of the replicated state.
-    pub fn see_applied(&mut self, applied: Applied) {
+    pub fn handle_applied_state(&mut self, applied: AppliedState) {
         if applied.sequence > self.ledger.sequence {
-            self.forget_answered(&applied);
+            self.discard_stale_work(&applied);
         }
         // If the ledger is behind the log, continue from the log's sequence number. The log would
         // reject lower ones.
         self.ledger.sequence = self.ledger.sequence.max(applied.sequence);
-        self.forget_reports(&applied);
+        self.prune_outbox(&applied);
         self.ledger.accepted = applied.accepted;
-        self.take_times(&applied);
+        self.update_deadlines(&applied);
         self.memory.applied = Some(applied);
     }
 
     /// Applies timeouts that an operator changed for the current work.
-    fn take_times(&mut self, applied: &Applied) {
+    fn update_deadlines(&mut self, applied: &AppliedState) {
         let (Some(intent), Some(work)) = (&applied.intent, &mut self.ledger.work) else {
             return;
         };
@@ -63,26 +63,26 @@ impl Turn<'_> {
     ///
     /// Work without an open permit has since ended, or never started. Resuming it could restart a
     /// serving database without a slot.
-    fn forget_answered(&mut self, applied: &Applied) {
+    fn discard_stale_work(&mut self, applied: &AppliedState) {
         let open = |work: &Work| {
             let mut open = applied.open.iter();
             open.any(|permit| permit.generation == work.intent.generation)
         };
-        if self.ledger.flight.is_none() {
+        if self.ledger.in_flight.is_none() {
             self.ledger.work.take_if(|work| !open(work));
         }
     }
 
     /// Makes the newest generation the current work, unless an effect, a restore or committed work
     /// must finish first.
-    pub fn adopt(&mut self) {
-        let Some(applied) = self.newer() else {
+    pub fn accept_new_generation(&mut self) {
+        let Some(applied) = self.newer_applied_state() else {
             return;
         };
-        let busy = self.ledger.flight.is_some()
+        let busy = self.ledger.in_flight.is_some()
             || matches!(
-                self.ledger.alone,
-                Some(Alone::Restoring { .. } | Alone::Undoing { .. })
+                self.ledger.recovery,
+                Some(IsolatedRecovery::Restoring { .. } | IsolatedRecovery::Undoing { .. })
             );
         if busy || !self.may_supersede(&applied) {
             return;
@@ -96,7 +96,7 @@ impl Turn<'_> {
             Some(intent) => self.ledger.work = Some(Work::new(intent, self.now.ms)),
             // The slot was released or the plan no longer needs the node, so revert without an
             // answer.
-            None if self.work().is_some_and(|work| !work.is_answered()) => self.put_back(None),
+            None if self.work().is_some_and(|work| !work.is_answered()) => self.begin_revert(None),
             None => {}
         }
     }
@@ -105,30 +105,31 @@ impl Turn<'_> {
     /// not delay the next one. An isolated host also cancels a drain wait, to return the node to
     /// rotation.
     pub fn cancel_if_superseded(&mut self) {
-        let Some(flight) = &self.ledger.flight else {
+        let Some(flight) = &self.ledger.in_flight else {
             return;
         };
-        let waits = matches!(
+        let is_cancellable = matches!(
             flight.act,
             Effect::Stage { .. }
                 | Effect::WaitDrained { .. }
                 | Effect::Data(DataEffect::Rehearse(_))
         );
         let id = flight.id;
-        if !waits || flight.owner != Owner::Work || self.memory.cancelled == Some(id) {
+        if !is_cancellable || flight.owner != EffectOwner::Work || self.memory.cancelled == Some(id)
+        {
             return;
         }
         let superseded = self
-            .newer()
+            .newer_applied_state()
             .is_some_and(|applied| self.may_supersede(&applied));
         let drains = matches!(flight.act, Effect::WaitDrained { .. });
         if superseded || (drains && self.is_isolated()) {
             self.memory.cancelled = Some(id);
-            self.out.push(Action::Cancel { id });
+            self.actions.push(Action::Cancel { id });
         }
     }
 
-    fn newer(&self) -> Option<Applied> {
+    fn newer_applied_state(&self) -> Option<AppliedState> {
         let newest = self.ledger.newest;
         let applied = self.memory.applied.as_ref();
         applied
@@ -138,21 +139,21 @@ impl Turn<'_> {
 
     /// Whether the new generation may replace the current work. After the commit point only a
     /// rollback may, because anything else could abandon the node between the swap and the start.
-    fn may_supersede(&self, applied: &Applied) -> bool {
+    fn may_supersede(&self, applied: &AppliedState) -> bool {
         let supersedes = |goal: &Goal| match goal {
             Goal::Rollback { .. } => true,
             Goal::Revert | Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain => false,
         };
         let intent = applied.intent.as_ref();
-        let ends_it = intent.is_some_and(|intent| supersedes(&intent.goal));
-        let bound = self
+        let is_rollback = intent.is_some_and(|intent| supersedes(&intent.goal));
+        let is_committed = self
             .work()
             .is_some_and(|work| work.acted && !work.is_answered());
-        ends_it || !bound
+        is_rollback || !is_committed
     }
 
     /// Whether the replicated state is at this host's generation and its plan is active.
-    pub fn is_live(&self) -> bool {
+    pub fn is_plan_active(&self) -> bool {
         self.memory
             .applied
             .as_ref()
@@ -163,47 +164,54 @@ impl Turn<'_> {
     ///
     /// Only the newest attempt counts, and its lease runs from the time of the request. A host that
     /// was frozen therefore cannot act on a permit whose safety checks are out of date.
-    pub fn permit(&mut self, kind: PermitKind) -> Permitted {
+    pub fn poll_permit(&mut self, kind: PermitKind) -> PermitStatus {
         let Some(work) = &self.ledger.work else {
-            return Permitted::Waiting;
+            return PermitStatus::Waiting;
         };
-        let Some(ask) = work.ask.clone().filter(|ask| ask.kind == kind) else {
-            return self.ask(kind, self.now.ms);
+        let Some(request) = work
+            .permit_attempt
+            .clone()
+            .filter(|request| request.kind == kind)
+        else {
+            return self.request_permit(kind, self.now.ms);
         };
-        let lease_end = ask.sent_ms.map(|sent| sent.saturating_add(PERMIT_LEASE.0));
+        let lease_end = request
+            .sent_ms
+            .map(|sent| sent.saturating_add(PERMIT_LEASE.0));
         let leased = lease_end.is_some_and(|end| self.now.ms <= end);
-        if let Some(not_after_ms) = lease_end.filter(|_| leased && self.is_granted(work, &ask)) {
-            return Permitted::Granted { not_after_ms };
+        if let Some(not_after_ms) = lease_end.filter(|_| leased && self.is_granted(work, &request))
+        {
+            return PermitStatus::Granted { not_after_ms };
         }
-        if self.elapsed(ask.first_ms) >= work.permit_wait_ms(kind) {
-            let reason = ask.refused.or(ask.last_refused).unwrap_or_else(|| {
+        if self.elapsed(request.first_ms) >= work.permit_wait_ms(kind) {
+            let reason = request.refused.or(request.last_refused).unwrap_or_else(|| {
                 format!(
                     "timed out after {PERMIT_WAIT} waiting for a usable permit; no reason was given"
                 )
             });
-            return Permitted::Expired { reason };
+            return PermitStatus::Expired { reason };
         }
-        let paced = ask
+        let retry_due = request
             .sent_ms
-            .is_none_or(|sent| self.elapsed(sent) >= ASK_PACE.0);
-        if !leased || (ask.refused.is_some() && paced) {
-            return self.ask(kind, ask.first_ms);
+            .is_none_or(|sent| self.elapsed(sent) >= PERMIT_RETRY_INTERVAL.0);
+        if !leased || (request.refused.is_some() && retry_due) {
+            return self.request_permit(kind, request.first_ms);
         }
-        Permitted::Waiting
+        PermitStatus::Waiting
     }
 
-    fn ask(&mut self, kind: PermitKind, first_ms: u64) -> Permitted {
+    fn request_permit(&mut self, kind: PermitKind, first_ms: u64) -> PermitStatus {
         self.ledger.attempts = self.ledger.attempts.saturating_add(1);
         let attempt = self.ledger.attempts;
         let Some(work) = &mut self.ledger.work else {
-            return Permitted::Waiting;
+            return PermitStatus::Waiting;
         };
         let refused = work
-            .ask
+            .permit_attempt
             .take()
-            .filter(|ask| ask.kind == kind)
-            .and_then(|ask| ask.refused.or(ask.last_refused));
-        work.ask = Some(Ask {
+            .filter(|request| request.kind == kind)
+            .and_then(|request| request.refused.or(request.last_refused));
+        work.permit_attempt = Some(PermitAttempt {
             kind,
             attempt,
             sent_ms: Some(self.now.ms),
@@ -212,19 +220,19 @@ impl Turn<'_> {
             last_refused: refused,
         });
         let generation = work.intent.generation;
-        self.out.push(Action::Ask(Permit {
+        self.actions.push(Action::RequestPermit(Permit {
             generation,
             kind,
             attempt,
         }));
-        Permitted::Waiting
+        PermitStatus::Waiting
     }
 
-    fn is_granted(&self, work: &Work, ask: &Ask) -> bool {
+    fn is_granted(&self, work: &Work, request: &PermitAttempt) -> bool {
         let wanted = Permit {
             generation: work.intent.generation,
-            kind: ask.kind,
-            attempt: ask.attempt,
+            kind: request.kind,
+            attempt: request.attempt,
         };
         self.memory.applied.as_ref().is_some_and(|applied| {
             applied.generation == wanted.generation && applied.open.contains(&wanted)
@@ -232,17 +240,17 @@ impl Turn<'_> {
     }
 
     /// Records a rejection if it refers to the newest attempt.
-    pub fn permit_refused(&mut self, permit: &Permit, reason: String) {
+    pub fn handle_permit_rejection(&mut self, permit: &Permit, reason: String) {
         let Some(work) = &mut self.ledger.work else {
             return;
         };
         let generation = work.intent.generation;
-        if let Some(ask) = &mut work.ask
+        if let Some(request) = &mut work.permit_attempt
             && generation == permit.generation
-            && ask.kind == permit.kind
-            && ask.attempt == permit.attempt
+            && request.kind == permit.kind
+            && request.attempt == permit.attempt
         {
-            ask.refused = Some(reason);
+            request.refused = Some(reason);
         }
     }
 }
@@ -255,7 +263,7 @@ impl Work {
         let others = match kind {
             _ if !self.intent.hard_fork => 0,
             // No node serves until the old binaries are running again, so do not wait longer.
-            PermitKind::Start if self.goes_back() => 0,
+            PermitKind::Start if self.is_rollback() => 0,
             PermitKind::Drain => 0,
             PermitKind::Restart => deadlines.drain_grace.0.saturating_add(deadlines.drain.0),
             PermitKind::Start => deadlines.stop.0,
@@ -268,14 +276,14 @@ impl Work {
             intent,
             phase: Phase::Accepted,
             since_ms: now_ms,
-            ask: None,
+            permit_attempt: None,
             acted: false,
             part: 0,
             tries: 0,
             failure: None,
             replaces: None,
             ran: None,
-            marks: None,
+            peer_baselines: None,
             rejoin: None,
             protection: None,
         }

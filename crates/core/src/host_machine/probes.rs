@@ -4,43 +4,43 @@
 //! `isolation` decides whether to react.
 
 use super::action::Effect;
-use super::input::{Failure, Gave, HealthProbe, Process};
+use super::input::{EffectOutput, Failure, HealthProbe, Process};
 use super::ledger::{Phase, Work};
-use super::turn::Turn;
+use super::turn::StepContext;
 use crate::base::digest::Digest;
-use crate::base::limits::{ISOLATED_AFTER, LOOK_AGE_MAX};
+use crate::base::limits::{ISOLATED_AFTER, PROBE_AGE_MAX};
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::{Answer, Notice, Report};
+use crate::fleet::observation::{IntentResult, Notice, Report};
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Handles a probe result.
-    pub fn see(&mut self, probe: HealthProbe) {
+    pub fn handle_probe(&mut self, probe: HealthProbe) {
         let newest = self.memory.probe.as_ref().map_or(0, |known| known.at_ms);
-        self.memory.probe_asked = false;
+        self.memory.probe_requested = false;
         // Ignore a probe that started before the last effect ended, or before the stored probe. It
         // would overwrite newer information.
         if probe.at_ms < self.memory.changed_ms || probe.at_ms < newest {
             return;
         }
-        if self.ledger.flight.is_none() {
-            self.notice_external_change(&probe);
+        if self.ledger.in_flight.is_none() {
+            self.detect_external_change(&probe);
         }
-        let probe = self.memory.judged(probe);
-        self.count(&probe);
-        self.remember_good(&probe);
+        let probe = self.memory.flag_crash_loop(probe);
+        self.update_health_counters(&probe);
+        self.record_good_binary(&probe);
         self.memory.probe = Some(probe);
     }
 
     /// Updates the health counters. From `Verifying` on, a probe counts as good only if it shows
     /// the target.
-    fn count(&mut self, probe: &HealthProbe) {
-        let proving = self.work().and_then(|work| match work.phase {
-            Phase::At(step) if step >= Step::Verifying => work.intent.goal.wants().cloned(),
+    fn update_health_counters(&mut self, probe: &HealthProbe) {
+        let verifying = self.work().and_then(|work| match work.phase {
+            Phase::At(step) if step >= Step::Verifying => work.intent.goal.target_binary().cloned(),
             _ => None,
         });
-        let good = proving
+        let good = verifying
             .as_ref()
             .map_or(probe.database.healthy, |wanted| probe.serves(wanted));
         let memory = &mut *self.memory;
@@ -54,7 +54,7 @@ impl Turn<'_> {
             memory.unhealthy_since_ms.get_or_insert(probe.at_ms);
         }
         // The right binary is running and healthy, so the mismatch must be its version.
-        let wrong = proving.is_some_and(|wanted| {
+        let wrong = verifying.is_some_and(|wanted| {
             !good && probe.database.healthy && probe.database.digest == Some(wanted.digest)
         });
         memory.wrong_versions = if wrong {
@@ -65,7 +65,7 @@ impl Turn<'_> {
     }
 
     /// Resets the health counters, so that probes of the old process cannot verify the new one.
-    pub const fn count_anew(&mut self) {
+    pub const fn reset_health_counters(&mut self) {
         self.memory.good_probes = 0;
         self.memory.wrong_versions = 0;
         self.memory.healthy_since_ms = None;
@@ -74,15 +74,15 @@ impl Turn<'_> {
 
     /// Reports, once, a change of the process, running binary or installed binary that this agent
     /// did not make.
-    fn notice_external_change(&mut self, probe: &HealthProbe) {
+    fn detect_external_change(&mut self, probe: &HealthProbe) {
         let known = self.ledger.known.clone();
         let seen = &probe.database;
         let mut changes = Vec::new();
         if let (Some(process), Some(before)) = (probe.process, known.process)
-            && !process.is(&before)
+            && !process.is_same_process(&before)
         {
-            self.memory.restarted(probe);
-            if !process.kept && !self.work().is_some_and(Work::is_drained) {
+            self.memory.record_restart(probe);
+            if !process.supervised && !self.work().is_some_and(Work::is_drained) {
                 let (now, before) = (process.pid, before.pid);
                 changes.push(format!(
                     "the database was restarted (PID changed from {before} to {now})"
@@ -92,18 +92,21 @@ impl Turn<'_> {
         if let (Some(runs), Some(ran)) = (seen.digest, known.digest)
             && runs != ran
             // After a crash, the built-in supervisor starts the installed binary. That is expected.
-            && !(probe.process.is_some_and(|process| process.kept)
+            && !(probe.process.is_some_and(|process| process.supervised)
                 && known.installed.is_none_or(|installed| installed == runs))
         {
             let (runs, ran) = (runs.short(), ran.short());
             changes.push(format!("the running binary changed from {ran} to {runs}"));
         }
-        if let (Some(lies), Some(lay)) = (seen.installed, known.installed)
-            && lies != lay
+        if let (Some(installed_now), Some(installed_before)) = (seen.installed, known.installed)
+            && installed_now != installed_before
         {
-            self.ledger.foreign = Some(lies);
-            let (lies, lay) = (lies.short(), lay.short());
-            changes.push(format!("the installed binary changed from {lay} to {lies}"));
+            self.ledger.foreign = Some(installed_now);
+            let (installed_now, installed_before) =
+                (installed_now.short(), installed_before.short());
+            changes.push(format!(
+                "the installed binary changed from {installed_before} to {installed_now}"
+            ));
         }
         let known = &mut self.ledger.known;
         known.process = probe.process.or(known.process);
@@ -117,18 +120,18 @@ impl Turn<'_> {
 
     /// Records a healthy binary as the last good one. A binary that is still being verified or has
     /// failed is excluded, because recovery could otherwise restore a bad release.
-    fn remember_good(&mut self, probe: &HealthProbe) {
-        let on_trial = self.work().is_some_and(|work| match &work.phase {
+    fn record_good_binary(&mut self, probe: &HealthProbe) {
+        let is_unverified = self.work().is_some_and(|work| match &work.phase {
             Phase::At(step) => *step != Step::Staging,
             Phase::Answered { answer, .. } => {
                 // Only the binary that failed is excluded, not one that an operator installed
                 // instead.
-                let wanted = work.intent.goal.wants().map(|binary| binary.digest);
-                matches!(answer, Answer::Failed { .. })
+                let wanted = work.intent.goal.target_binary().map(|binary| binary.digest);
+                matches!(answer, IntentResult::Failed { .. })
                     && work.acted
                     && wanted == probe.database.digest
             }
-            Phase::Accepted | Phase::PuttingBack(_) => false,
+            Phase::Accepted | Phase::Reverting(_) => false,
         });
         // The old process ignored the stop during an irreversible update. The next start runs the
         // new binary, so the old one must not become a recovery target again.
@@ -145,7 +148,7 @@ impl Turn<'_> {
         });
         let known = self.ledger.good.as_ref();
         if let Some(binary) = probe.healthy_binary()
-            && !on_trial
+            && !is_unverified
             && !is_replaced
             && known != Some(&binary)
         {
@@ -161,7 +164,7 @@ impl Turn<'_> {
     ///
     /// Recovery and later rollbacks on this host return to the last good binary, and the previous
     /// one could corrupt the migrated data.
-    pub fn remember_irreversible(&mut self, installed: Digest) {
+    pub fn record_irreversible_install(&mut self, installed: Digest) {
         if let Some(Goal::Update {
             target,
             rollback_target,
@@ -176,16 +179,16 @@ impl Turn<'_> {
     }
 
     /// Updates the ledger and the stored probe with what a successful effect guarantees.
-    pub fn remember(&mut self, act: &Effect, result: &Result<Gave, Failure>) {
-        let Ok(gave) = result else {
+    pub fn record_effect_result(&mut self, act: &Effect, result: &Result<EffectOutput, Failure>) {
+        let Ok(output) = result else {
             return;
         };
-        match (act, gave) {
+        match (act, output) {
             (Effect::Prepare { digest, .. }, _) => {
                 self.ledger.prepared = Some(*digest);
                 self.memory.verified = Some(*digest);
             }
-            (Effect::BackUp { digest, .. }, _) => self.ledger.kept = Some(*digest),
+            (Effect::BackUp { digest, .. }, _) => self.ledger.backed_up = Some(*digest),
             (Effect::RemovePrepared, _) => {
                 self.ledger.prepared = None;
                 self.memory.verified = None;
@@ -197,7 +200,7 @@ impl Turn<'_> {
                 }
             }
             (Effect::Swap { digest, .. }, _) => {
-                self.remember_irreversible(*digest);
+                self.record_irreversible_install(*digest);
                 self.ledger.prepared = None;
                 self.memory.verified = None;
                 self.ledger.known.installed = Some(*digest);
@@ -206,9 +209,9 @@ impl Turn<'_> {
                     probe.database.installed = Some(*digest);
                 }
             }
-            (Effect::Data(effect), _) => self.data_effect_done(effect, gave),
+            (Effect::Data(effect), _) => self.data_effect_done(effect, output),
             (Effect::Stop { .. }, _) => self.forget_process(),
-            (Effect::Start { .. }, Gave::Started { process, digest }) => {
+            (Effect::Start { .. }, EffectOutput::Started { process, digest }) => {
                 self.forget_process();
                 self.memory.restarts_before = None;
                 self.ledger.swapped = false;
@@ -241,15 +244,15 @@ impl Turn<'_> {
         let now_ms = self.now.ms;
         let recent = self
             .fresh_probe()
-            .filter(|probe| now_ms.saturating_sub(probe.at_ms) <= LOOK_AGE_MAX.0);
+            .filter(|probe| now_ms.saturating_sub(probe.at_ms) <= PROBE_AGE_MAX.0);
         if recent.is_none() {
-            self.ask_probe();
+            self.request_probe();
         }
         recent
     }
 
     /// Whether the cluster is known to have committed since this daemon started.
-    pub fn has_heard_the_log(&self) -> bool {
+    pub fn has_contact_since_start(&self) -> bool {
         self.memory.contact_ms > Some(self.memory.started_ms)
     }
 
@@ -298,7 +301,7 @@ impl HealthProbe {
 }
 
 impl Process {
-    pub const fn is(&self, other: &Self) -> bool {
+    pub const fn is_same_process(&self, other: &Self) -> bool {
         self.pid == other.pid && self.started == other.started
     }
 }

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use super::action::Effect;
 use super::input::{FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
-use super::turn::{Flow, Turn};
-use crate::base::duration::{Millis, told};
+use super::turn::{Flow, StepContext};
+use crate::base::duration::{Millis, format_duration};
 use crate::base::failure::Class;
 use crate::base::limits::HEALTH_AGE_MAX;
 use crate::fleet::intent::Goal;
@@ -18,25 +18,25 @@ use crate::fleet::observation::Rejoin;
 use crate::plans::progress::Step;
 
 /// The interval between peer queries. Databases exchange heartbeats every few seconds.
-const PEERS_PACE: Millis = Millis(500);
+const PEER_QUERY_INTERVAL: Millis = Millis(500);
 const PEERS_TIMEOUT: Millis = Millis(2_000);
 /// How long to wait for any peer to list this node before relying on the node's own health.
 ///
 /// Aegis contacts its peers after two seconds and then every five. If authentication is enabled, it
 /// rejects its own peers and their lists stay empty.
-const LISTED_WITHIN: Millis = Millis(10_000);
+const PEER_LISTING_TIMEOUT: Millis = Millis(10_000);
 /// This many crashes fail verification immediately, without waiting for the timeout.
 const CRASHES_MAX: u64 = 3;
 /// The delay before a failed undrain is retried.
-const UNDRAIN_PACE: Millis = Millis(1_000);
+const UNDRAIN_RETRY_INTERVAL: Millis = Millis(1_000);
 /// The delay before the host checks are run again.
-const CHECK_PACE: Millis = Millis(2_000);
+const CHECK_RETRY_INTERVAL: Millis = Millis(2_000);
 const CHECK_TIMEOUT: Millis = Millis(10_000);
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Waits for enough consecutive healthy probes at the expected version, then runs the data
     /// checks.
-    pub fn verifying(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+    pub fn drive_verifying(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let deadlines = &work.intent.deadlines;
         // Require at least one, because zero would disable verification.
         let enough = deadlines.health_successes.max(1);
@@ -55,7 +55,7 @@ impl Turn<'_> {
             }
             return self.enter(Step::Rejoining);
         }
-        if self.crashes(work, probe) >= CRASHES_MAX {
+        if self.count_crashes(work, probe) >= CRASHES_MAX {
             let detail = format!(
                 "the database restarted unexpectedly {CRASHES_MAX} times during verification"
             );
@@ -65,11 +65,13 @@ impl Turn<'_> {
             let wanted = work
                 .intent
                 .goal
-                .wants()
+                .target_binary()
                 .map(|binary| binary.version.as_str());
             let detail = match (probe.database.version.as_deref(), wanted) {
-                (Some(says), Some(wanted)) => {
-                    format!("the database reports version {says}, but the plan expects {wanted}")
+                (Some(reported), Some(wanted)) => {
+                    format!(
+                        "the database reports version {reported}, but the plan expects {wanted}"
+                    )
                 }
                 _ => probe.describe(),
             };
@@ -85,7 +87,7 @@ impl Turn<'_> {
             let detail = format!(
                 "{}, {} after it started",
                 probe.describe(),
-                told(deadlines.verify.0)
+                format_duration(deadlines.verify.0)
             );
             return self.fail(Step::Verifying, class, detail);
         }
@@ -94,7 +96,7 @@ impl Turn<'_> {
 
     /// Counts the crashes during verification. It also uses the process manager's count, because
     /// probes rarely see a process that exits at startup.
-    fn crashes(&mut self, work: &Work, probe: &HealthProbe) -> u64 {
+    fn count_crashes(&mut self, work: &Work, probe: &HealthProbe) -> u64 {
         let seen = self.memory.restarts.iter();
         let seen = seen.filter(|(at_ms, _)| *at_ms > work.since_ms).count();
         let count = probe.managed.restarts;
@@ -104,19 +106,21 @@ impl Turn<'_> {
 
     /// Returns the node to rotation. The parts are: 0, wait until a peer sees the node; 1, undrain;
     /// 2, become ready and wait for `ready_settle`.
-    pub fn rejoining(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+    pub fn drive_rejoining(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let deadlines = &work.intent.deadlines;
-        if let Some(flow) = self.fail_if_sick(work, probe) {
+        if let Some(flow) = self.fail_if_unhealthy(work, probe) {
             return flow;
         }
         let late = self.elapsed(work.since_ms) >= deadlines.rejoin.0;
         match work.part {
             0 if work.rejoin.is_some() => self.next_part(),
-            0 if matches!(work.intent.goal, Goal::Rollback { .. }) => self.own_evidence(),
-            0 if !listed_ever(work.marks.as_ref())
-                && (late || self.elapsed(work.since_ms) >= LISTED_WITHIN.0 && is_marked(work)) =>
+            0 if matches!(work.intent.goal, Goal::Rollback { .. }) => self.accept_own_health(),
+            0 if !is_listed_by_any_peer(work.peer_baselines.as_ref())
+                && (late
+                    || self.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0
+                        && has_peer_baseline(work)) =>
             {
-                self.own_evidence()
+                self.accept_own_health()
             }
             0 if late => {
                 let detail = match &work.failure {
@@ -126,25 +130,25 @@ impl Turn<'_> {
                 self.fail(Step::Rejoining, Class::RejoinFailed, detail)
             }
             0 => {
-                self.memory.retry_at_ms = self.now.ms.saturating_add(PEERS_PACE.0);
+                self.memory.retry_at_ms = self.now.ms.saturating_add(PEER_QUERY_INTERVAL.0);
                 self.run_for_work(Effect::AskPeers {
                     timeout: PEERS_TIMEOUT,
                 })
             }
             1 if self.waits_for_others(work) => Flow::Wait,
-            1 if !self.ledger.drained => self.settle(),
+            1 if !self.ledger.drained => self.return_to_rotation(),
             1 => match &work.failure {
                 Some(failure) if late => {
-                    self.fail_act(Step::Rejoining, Class::RejoinFailed, failure)
+                    self.fail_with_effect_error(Step::Rejoining, Class::RejoinFailed, failure)
                 }
                 Some(_) => {
-                    self.memory.retry_at_ms = self.now.ms.saturating_add(UNDRAIN_PACE.0);
-                    self.change(|work| work.failure = None);
-                    Flow::Again
+                    self.memory.retry_at_ms = self.now.ms.saturating_add(UNDRAIN_RETRY_INTERVAL.0);
+                    self.update_work(|work| work.failure = None);
+                    Flow::Continue
                 }
                 None => self.run_for_work(Effect::Undrain),
             },
-            _ if !self.ledger.ready => self.settle(),
+            _ if !self.ledger.ready => self.return_to_rotation(),
             _ if self.elapsed(work.since_ms) < deadlines.ready_settle.0 => Flow::Wait,
             _ => self.enter(Step::Soaking),
         }
@@ -156,53 +160,53 @@ impl Turn<'_> {
     fn waits_for_others(&self, work: &Work) -> bool {
         let applied = self.memory.applied.as_ref();
         let behind = applied.is_none_or(|applied| applied.others_behind);
-        work.intent.hard_fork && !work.goes_back() && behind
+        work.intent.hard_fork && !work.is_rollback() && behind
     }
 
     /// Accepts the node's own health as evidence that it has rejoined.
-    fn own_evidence(&mut self) -> Flow {
-        self.change(|work| work.rejoin = Some(Rejoin::Own));
+    fn accept_own_health(&mut self) -> Flow {
+        self.update_work(|work| work.rejoin = Some(Rejoin::Own));
         self.next_part()
     }
 
     /// Makes the node ready and starts the `ready_settle` timer.
-    fn settle(&mut self) -> Flow {
+    fn return_to_rotation(&mut self) -> Flow {
         let now_ms = self.now.ms;
         self.set_ready(true);
-        self.change(|work| {
+        self.update_work(|work| {
             work.part = 2;
             work.since_ms = now_ms;
             work.failure = None;
         });
-        Flow::Again
+        Flow::Continue
     }
 
     /// Handles the peers' `last_seen` times. While the database is down they become the baseline.
     /// In `Rejoining`, a later time shows that the node has rejoined.
-    pub fn peers_answered(&mut self, peers: BTreeMap<String, Option<u64>>) {
+    pub fn handle_peer_responses(&mut self, peers: BTreeMap<String, Option<u64>>) {
         let Some(work) = &mut self.ledger.work else {
             return;
         };
         work.failure = None;
         if work.phase != Phase::At(Step::Rejoining) {
-            work.marks = Some(peers);
+            work.peer_baselines = Some(peers);
             self.next_part();
             return;
         }
-        let marks = work.marks.get_or_insert_default();
+        let baselines = work.peer_baselines.get_or_insert_default();
         if peers.is_empty() {
             work.rejoin = Some(Rejoin::Own);
         }
         for (peer, seen) in peers {
-            match (marks.get(&peer), seen) {
+            match (baselines.get(&peer), seen) {
                 (Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
-                (Some(Some(mark)), Some(seen)) if seen > *mark => {
+                (Some(Some(baseline)), Some(seen)) if seen > *baseline => {
                     work.rejoin = Some(Rejoin::Peers);
                 }
                 (Some(_), _) => {}
                 // This peer was not reachable earlier, so its first response is the baseline.
                 (None, _) => {
-                    marks.insert(peer, seen);
+                    baselines.insert(peer, seen);
                 }
             }
         }
@@ -212,13 +216,17 @@ impl Turn<'_> {
     }
 
     /// Waits until the database has been healthy for a full soak period, then runs the host checks.
-    pub fn soaking(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+    pub fn drive_soaking(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let deadlines = &work.intent.deadlines;
-        if let Some(flow) = self.fail_if_sick(work, probe) {
+        if let Some(flow) = self.fail_if_unhealthy(work, probe) {
             return flow;
         }
-        let goes_back = matches!(work.intent.goal, Goal::Rollback { .. });
-        let soak = if goes_back { Millis(0) } else { deadlines.soak };
+        let is_rollback = matches!(work.intent.goal, Goal::Rollback { .. });
+        let soak = if is_rollback {
+            Millis(0)
+        } else {
+            deadlines.soak
+        };
         let healthy_since = self.memory.healthy_since_ms;
         let healthy_ms = healthy_since.map(|since| self.elapsed(since.max(work.since_ms)));
         if healthy_ms.is_none_or(|healthy_ms| healthy_ms < soak.0) {
@@ -234,15 +242,15 @@ impl Turn<'_> {
         if self.elapsed(probe.at_ms) > HEALTH_AGE_MAX.0 {
             // The probe is stale, so the host may have been suspended. Do not report success on old
             // data.
-            self.ask_probe();
+            self.request_probe();
             return Flow::Wait;
         }
         // A rollback skips the host checks, so that a broken check cannot block it. Part 1 means
         // that they passed.
-        if goes_back || work.part > 0 {
+        if is_rollback || work.part > 0 {
             return self.succeed(work);
         }
-        self.checked(work)
+        self.run_host_checks(work)
     }
 
     /// Runs the host checks and handles their failures.
@@ -250,52 +258,56 @@ impl Turn<'_> {
     /// A failing check gets the same grace period as an unhealthy database. A check that gives no
     /// result is retried indefinitely, and the node keeps its slot. An outage of the check
     /// therefore neither rolls back a good release nor lets a bad one continue.
-    fn checked(&mut self, work: &Work) -> Flow {
+    fn run_host_checks(&mut self, work: &Work) -> Flow {
         let Some(failure) = &work.failure else {
             return self.run_for_work(Effect::Check {
                 hooks: work.hooks(),
                 timeout: CHECK_TIMEOUT,
             });
         };
-        let asked_ms = u64::from(work.tries.saturating_sub(1)).saturating_mul(CHECK_PACE.0);
+        let failing_ms =
+            u64::from(work.tries.saturating_sub(1)).saturating_mul(CHECK_RETRY_INTERVAL.0);
         let grace = work.intent.deadlines.health_grace;
-        if failure.kind == FailureKind::Lasting && asked_ms > grace.0 {
-            return self.fail_act(Step::Soaking, Class::HealthGateFailed, failure);
+        if failure.kind == FailureKind::Permanent && failing_ms > grace.0 {
+            return self.fail_with_effect_error(Step::Soaking, Class::HealthGateFailed, failure);
         }
-        self.memory.retry_at_ms = self.now.ms.saturating_add(CHECK_PACE.0);
-        let says_no = failure.kind == FailureKind::Lasting;
-        self.change(|work| {
+        self.memory.retry_at_ms = self.now.ms.saturating_add(CHECK_RETRY_INTERVAL.0);
+        let check_failed = failure.kind == FailureKind::Permanent;
+        self.update_work(|work| {
             work.failure = None;
             // A missing result says nothing about the release, so it restarts the grace period.
-            work.tries = if says_no { work.tries } else { 0 };
+            work.tries = if check_failed { work.tries } else { 0 };
         });
-        Flow::Again
+        Flow::Continue
     }
 
     /// Fails the work if the database has been unhealthy for longer than `health_grace`. This needs
     /// a recent probe, so that a suspended host does not fail a node on old data.
-    fn fail_if_sick(&mut self, work: &Work, probe: &HealthProbe) -> Option<Flow> {
+    fn fail_if_unhealthy(&mut self, work: &Work, probe: &HealthProbe) -> Option<Flow> {
         let Phase::At(step) = work.phase else {
             return None;
         };
         let grace = work.intent.deadlines.health_grace;
         let since = self.memory.unhealthy_since_ms?;
-        let sick = self.elapsed(since) > grace.0 && self.elapsed(probe.at_ms) <= HEALTH_AGE_MAX.0;
+        let unhealthy =
+            self.elapsed(since) > grace.0 && self.elapsed(probe.at_ms) <= HEALTH_AGE_MAX.0;
         let detail = format!(
             "health checks failed for longer than {grace}: {}",
             probe.describe()
         );
-        sick.then(|| self.fail(step, Class::HealthGateFailed, detail))
+        unhealthy.then(|| self.fail(step, Class::HealthGateFailed, detail))
     }
 }
 
 /// Whether any peer has provided a baseline.
-fn is_marked(work: &Work) -> bool {
-    work.marks.as_ref().is_some_and(|marks| !marks.is_empty())
+fn has_peer_baseline(work: &Work) -> bool {
+    work.peer_baselines
+        .as_ref()
+        .is_some_and(|baselines| !baselines.is_empty())
 }
 
 /// Whether any peer lists this node. With authentication enabled, Aegis lists no peers at all, and
 /// treating that as a failure would fail every update.
-fn listed_ever(marks: Option<&BTreeMap<String, Option<u64>>>) -> bool {
-    marks.is_some_and(|marks| marks.values().any(Option::is_some))
+fn is_listed_by_any_peer(baselines: Option<&BTreeMap<String, Option<u64>>>) -> bool {
+    baselines.is_some_and(|baselines| baselines.values().any(Option::is_some))
 }

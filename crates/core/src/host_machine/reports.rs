@@ -5,23 +5,23 @@
 //! afterwards, because a recovered database can free the node's slot in the disruption budget.
 
 use super::action::Action;
-use super::input::Applied;
+use super::input::AppliedState;
 use super::ledger::Phase;
-use super::turn::Turn;
+use super::turn::StepContext;
 use crate::base::duration::Millis;
 use crate::base::ids::Generation;
-use crate::fleet::observation::{Answer, Database, Notice, Observation, Report};
+use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Report};
 use crate::plans::progress::Step;
 
 /// A commit takes milliseconds, so a report that is not applied within this time is presumed lost.
-const RESEND: Millis = Millis(1_000);
+const RESEND_INTERVAL: Millis = Millis(1_000);
 /// Changes that last less than this are not reported, so that flapping health cannot flood the log.
 const DEBOUNCE: Millis = Millis(1_000);
 /// Enough for the steps of a few generations, so only an isolated host reaches it. The oldest step
 /// report or notice is then dropped.
 const OUTBOX_MAX: usize = 64;
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Returns the database state from the latest probe, marked as drained if the agent holds the
     /// node out of rotation.
     pub fn database(&self) -> Database {
@@ -38,7 +38,7 @@ impl Turn<'_> {
     /// Numbers a report and adds it to the outbox.
     pub fn report(&mut self, report: Report) {
         let generation = match (&report, self.work()) {
-            (Report::Noticed(_), _) | (_, None) => self.newest_known(),
+            (Report::Noticed(_), _) | (_, None) => self.newest_known_generation(),
             (_, Some(work)) => work.intent.generation,
         };
         self.ledger.sequence = self.ledger.sequence.saturating_add(1);
@@ -53,16 +53,17 @@ impl Turn<'_> {
         self.memory.differs_since_ms = None;
         self.ledger.outbox.push(observation);
         if self.ledger.outbox.len() > OUTBOX_MAX {
-            let least =
-                |kept: &Observation| matches!(kept.report, Report::Entered(_) | Report::Noticed(_));
-            if let Some(at) = self.ledger.outbox.iter().position(least) {
+            let is_droppable = |pending: &Observation| {
+                matches!(pending.report, Report::Entered(_) | Report::Noticed(_))
+            };
+            if let Some(at) = self.ledger.outbox.iter().position(is_droppable) {
                 self.ledger.outbox.remove(at);
             }
         }
     }
 
     /// Ends the current work and reports its result.
-    pub fn answer(&mut self, answer: Answer) {
+    pub fn report_answer(&mut self, answer: IntentResult) {
         let database = self.database();
         let Some(work) = &mut self.ledger.work else {
             return;
@@ -86,8 +87,8 @@ impl Turn<'_> {
         let now = self.database();
         let answered = match self.work().map(|work| (&work.phase, work.acted)) {
             Some((Phase::At(step), _)) if *step != Step::Staging => return,
-            Some((Phase::PuttingBack(_), _)) => return,
-            Some((Phase::Answered { answer, database }, acted)) if self.answer_counts() => {
+            Some((Phase::Reverting(_), _)) => return,
+            Some((Phase::Answered { answer, database }, acted)) if self.is_newest_generation() => {
                 Some((answer.clone(), database.clone(), acted))
             }
             _ => None,
@@ -106,14 +107,14 @@ impl Turn<'_> {
             return;
         }
         match answered {
-            Some((answer, _, acted)) => self.answer_again(answer, acted),
+            Some((answer, _, acted)) => self.repeat_answer(answer, acted),
             None => self.report(Report::Noticed(Notice::Changed)),
         }
     }
 
     /// Reports the answer again with a new sequence number, and removes any pending copy. An old
     /// copy that is already in transit has a lower number, so it cannot overwrite the new one.
-    fn answer_again(&mut self, answer: Answer, acted: bool) {
+    fn repeat_answer(&mut self, answer: IntentResult, acted: bool) {
         let now = self.database();
         let Some(work) = &mut self.ledger.work else {
             return;
@@ -123,19 +124,19 @@ impl Turn<'_> {
             answer: answer.clone(),
             database: now,
         };
-        self.ledger.outbox.retain(|kept| {
-            kept.generation != generation || !matches!(kept.report, Report::Answered { .. })
+        self.ledger.outbox.retain(|pending| {
+            pending.generation != generation || !matches!(pending.report, Report::Answered { .. })
         });
         self.report(Report::Answered { answer, acted });
     }
 
     /// Whether the work belongs to the newest generation. The log rejects an answer to any other.
-    fn answer_counts(&self) -> bool {
+    fn is_newest_generation(&self) -> bool {
         self.work()
-            .is_some_and(|work| work.intent.generation == self.newest_known())
+            .is_some_and(|work| work.intent.generation == self.newest_known_generation())
     }
 
-    fn newest_known(&self) -> Generation {
+    fn newest_known_generation(&self) -> Generation {
         let applied = self.memory.applied.as_ref();
         applied
             .map_or(self.ledger.newest, |applied| applied.generation)
@@ -149,45 +150,44 @@ impl Turn<'_> {
             return;
         };
         let sequence = oldest.sequence;
-        let waits = self
-            .memory
-            .sent
-            .is_some_and(|(sent, at_ms)| sent == sequence && self.elapsed(at_ms) < RESEND.0);
-        if !waits {
-            self.out.push(Action::Propose(oldest.clone()));
+        let recently_sent = self.memory.sent.is_some_and(|(sent, at_ms)| {
+            sent == sequence && self.elapsed(at_ms) < RESEND_INTERVAL.0
+        });
+        if !recently_sent {
+            self.actions.push(Action::Propose(oldest.clone()));
             self.memory.sent = Some((sequence, self.now.ms));
         }
     }
 
     /// Drops reports that the log has applied or that belong to an older generation. Notices move
     /// to the new generation instead.
-    pub fn forget_reports(&mut self, applied: &Applied) {
-        self.ledger.outbox.retain_mut(|kept| {
-            let notice = matches!(kept.report, Report::Noticed(_));
+    pub fn prune_outbox(&mut self, applied: &AppliedState) {
+        self.ledger.outbox.retain_mut(|pending| {
+            let notice = matches!(pending.report, Report::Noticed(_));
             // The sequence number can stay, because the log never applied it under the old
             // generation.
-            if notice && kept.generation < applied.generation {
-                kept.generation = applied.generation;
+            if notice && pending.generation < applied.generation {
+                pending.generation = applied.generation;
             }
-            kept.sequence > applied.sequence && kept.generation >= applied.generation
+            pending.sequence > applied.sequence && pending.generation >= applied.generation
         });
     }
 
     /// Drops a rejected report, unless the plan is waiting for it. Such a report may be accepted
     /// later, and dropping it would stall the plan.
-    pub fn report_refused(&mut self, sequence: u64) {
+    pub fn handle_report_rejection(&mut self, sequence: u64) {
         let applied = self.memory.applied.clone();
-        self.ledger.outbox.retain(|kept| {
+        self.ledger.outbox.retain(|pending| {
             let awaited = applied.as_ref().is_some_and(|applied| {
-                applied.generation == kept.generation
+                applied.generation == pending.generation
                     && applied.intent.is_some()
                     && applied.answered.is_none()
             });
-            let weighty = matches!(
-                kept.report,
+            let is_essential = matches!(
+                pending.report,
                 Report::Preflight { .. } | Report::Stopped | Report::Answered { .. }
             );
-            kept.sequence != sequence || (weighty && awaited)
+            pending.sequence != sequence || (is_essential && awaited)
         });
     }
 }

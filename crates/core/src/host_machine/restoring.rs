@@ -3,10 +3,10 @@
 //! The restore prepares the binary, swaps it in, stops the database and starts it again. If the
 //! database recovers before the stop, the restore is abandoned and the swap is undone.
 
-use super::action::{Effect, Source};
-use super::input::{Failure, Gave, HealthProbe};
-use super::ledger::{Alone, Owner};
-use super::turn::{Flow, Turn};
+use super::action::{BinarySource, Effect};
+use super::input::{EffectOutput, Failure, HealthProbe};
+use super::ledger::{EffectOwner, IsolatedRecovery};
+use super::turn::{Flow, StepContext};
 use crate::base::digest::Digest;
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::spec::Binary;
@@ -17,64 +17,65 @@ const PREPARED: u8 = 1;
 const SWAPPED: u8 = 2;
 const STOPPED: u8 = 3;
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Starts a restore, unless there is no target, it is already installed, or it would discard
     /// client writes.
-    pub fn begin_restoring(&mut self, probe: &HealthProbe, target: Option<Binary>) -> Flow {
+    pub fn begin_restore(&mut self, probe: &HealthProbe, target: Option<Binary>) -> Flow {
         let digest = target.map(|target| target.digest);
-        let helps = digest.filter(|digest| probe.database.installed != Some(*digest));
-        let helps = helps.filter(|digest| !self.costs_writes(*digest));
-        self.ledger.alone = Some(match helps {
-            Some(digest) => Alone::Restoring { part: 0, digest },
-            None => Alone::Restored,
+        let candidate = digest.filter(|digest| probe.database.installed != Some(*digest));
+        let candidate = candidate.filter(|digest| !self.rollback_loses_writes(*digest));
+        self.ledger.recovery = Some(match candidate {
+            Some(digest) => IsolatedRecovery::Restoring { part: 0, digest },
+            None => IsolatedRecovery::Restored,
         });
-        Flow::Again
+        Flow::Continue
     }
 
     /// Runs the next part of a restore.
-    pub fn restore(&mut self, part: u8, digest: Digest) -> Flow {
+    pub fn drive_restore(&mut self, part: u8, digest: Digest) -> Flow {
         if part == PREPARED || part == SWAPPED {
             // The database may have recovered and have clients. Stopping it without a slot could
             // exceed the disruption budget.
             let Some(probe) = self.recent_probe() else {
                 return Flow::Wait;
             };
-            let stays = probe.database.healthy || self.costs_writes(digest);
-            if stays {
+            let abandon = probe.database.healthy || self.rollback_loses_writes(digest);
+            if abandon {
                 let running = probe.database.digest.filter(|_| part == SWAPPED);
-                let undoing = running.map(|digest| Alone::Undoing { part: 0, digest });
-                self.ledger.alone = undoing.or(probe.database.healthy.then_some(Alone::Healed));
-                return Flow::Again;
+                let undoing = running.map(|digest| IsolatedRecovery::Undoing { part: 0, digest });
+                self.ledger.recovery =
+                    undoing.or(probe.database.healthy.then_some(IsolatedRecovery::Healed));
+                return Flow::Continue;
             }
         }
-        let act = match part {
-            part if part < SWAPPED => self.put_in_place(part, digest, Source::Backup),
+        let effect = match part {
+            part if part < SWAPPED => self.next_install_effect(part, digest, BinarySource::Backup),
             part if part < STOPPED => Effect::Stop {
                 timeout: self.deadlines().stop,
                 stays_down: false,
             },
             _ => self.unplanned_start(digest),
         };
-        self.run(Owner::Alone, act)
+        self.run_effect(EffectOwner::IsolatedRecovery, effect)
     }
 
     /// Reinstalls the running binary after an abandoned restore.
-    pub fn undo(&mut self, part: u8, digest: Digest) -> Flow {
+    pub fn undo_restore(&mut self, part: u8, digest: Digest) -> Flow {
         let installed = self
             .memory
             .probe
             .as_ref()
             .and_then(|probe| probe.database.installed);
         if part >= SWAPPED || installed == Some(digest) {
-            (self.ledger.alone, self.ledger.swapped) = (Some(Alone::Healed), false);
-            return Flow::Again;
+            (self.ledger.recovery, self.ledger.swapped) = (Some(IsolatedRecovery::Healed), false);
+            return Flow::Continue;
         }
-        let act = self.put_in_place(part, digest, Source::Running);
-        self.run(Owner::Alone, act)
+        let effect = self.next_install_effect(part, digest, BinarySource::Running);
+        self.run_effect(EffectOwner::IsolatedRecovery, effect)
     }
 
     /// Returns the next effect that installs `digest`: first the prepare, then the swap.
-    fn put_in_place(&mut self, part: u8, digest: Digest, from: Source) -> Effect {
+    fn next_install_effect(&mut self, part: u8, digest: Digest, from: BinarySource) -> Effect {
         if part < PREPARED {
             self.ledger.prepared = Some(digest);
             let timeout = self.deadlines().backup;
@@ -93,22 +94,28 @@ impl Turn<'_> {
     }
 
     /// Handles the result of a recovery effect, and reports the outcome when the recovery ends.
-    pub fn alone_done(&mut self, act: &Effect, result: &Result<Gave, Failure>) {
-        if let Some(Alone::Undoing { part, digest }) = self.ledger.alone {
+    pub fn handle_recovery_result(
+        &mut self,
+        effect: &Effect,
+        result: &Result<EffectOutput, Failure>,
+    ) {
+        if let Some(IsolatedRecovery::Undoing { part, digest }) = self.ledger.recovery {
             let part = part.saturating_add(1);
             // Give up on a failure. Either the process has exited, or `status` shows that the
             // installed and running binaries differ.
-            self.ledger.alone = result.is_ok().then_some(Alone::Undoing { part, digest });
+            self.ledger.recovery = result
+                .is_ok()
+                .then_some(IsolatedRecovery::Undoing { part, digest });
             return;
         }
-        let restoring = match self.ledger.alone {
-            Some(Alone::Restoring { part, digest }) => Some((part, digest)),
+        let restoring = match self.ledger.recovery {
+            Some(IsolatedRecovery::Restoring { part, digest }) => Some((part, digest)),
             _ => None,
         };
         let did = match (restoring, result) {
             (Some((part, digest)), Ok(_)) if part < STOPPED => {
                 let part = part.saturating_add(1);
-                self.ledger.alone = Some(Alone::Restoring { part, digest });
+                self.ledger.recovery = Some(IsolatedRecovery::Restoring { part, digest });
                 return;
             }
             (Some((_, digest)), Ok(_)) => {
@@ -121,7 +128,7 @@ impl Turn<'_> {
             (Some(_), Err(failure)) => {
                 format!(
                     "failed to restore the last good binary: {}: {}",
-                    act.name(),
+                    effect.name(),
                     failure.detail
                 )
             }
@@ -130,7 +137,7 @@ impl Turn<'_> {
             }
         };
         if restoring.is_some() {
-            self.ledger.alone = Some(Alone::Restored);
+            self.ledger.recovery = Some(IsolatedRecovery::Restored);
         }
         // With a quorum, the restore undid an external change, so it is reported as a follow-up to
         // that change.

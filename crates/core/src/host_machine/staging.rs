@@ -6,30 +6,30 @@
 use super::action::Effect;
 use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
-use super::turn::{Flow, Turn};
+use super::turn::{Flow, StepContext};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::{Answer, Report};
+use crate::fleet::observation::{IntentResult, Report};
 use crate::plans::deadlines::InFlight;
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 
 /// How long to wait for the installed binary's digest, which takes time to compute after the daemon
 /// starts.
-const INSTALLED_WAIT: Millis = Millis(30_000);
+const INSTALLED_DIGEST_TIMEOUT: Millis = Millis(30_000);
 /// The retry delay doubles from one second up to this limit. An origin that restarts is retried
 /// soon, and one that is down is not polled every second by every host.
 const BACKOFF_MAX: Millis = Millis(60_000);
 
 /// `Work::part` after the preflight checks.
-const PREFLIGHT: u8 = 1;
+const PREFLIGHT_DONE: u8 = 1;
 /// `Work::part` after the binary is stored and verified.
-const LIES: u8 = 2;
+const FETCH_DONE: u8 = 2;
 
-impl Turn<'_> {
-    pub fn staging(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+impl StepContext<'_> {
+    pub fn drive_staging(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let Goal::Stage {
             target,
             url,
@@ -41,11 +41,11 @@ impl Turn<'_> {
         };
         match work.part {
             0 => self.preflight(work, probe, target, *allow_drift),
-            part if part < LIES => self.fetch(work, target, url.as_ref(), *back_up_data),
-            LIES => self
+            part if part < FETCH_DONE => self.fetch(work, target, url.as_ref(), *back_up_data),
+            FETCH_DONE => self
                 .rehearse(work)
-                .unwrap_or_else(|| self.put_back_for(Answer::Staged)),
-            _ => self.put_back_for(Answer::Staged),
+                .unwrap_or_else(|| self.revert_and_answer(IntentResult::Staged)),
+            _ => self.revert_and_answer(IntentResult::Staged),
         }
     }
 
@@ -61,12 +61,12 @@ impl Turn<'_> {
         // Use a probe from after the plan started. An operator may have just edited the database's
         // unit and started the plan for that reason.
         if probe.at_ms < work.since_ms {
-            self.ask_probe();
+            self.request_probe();
             return Flow::Wait;
         }
         let seen = &probe.database;
-        if seen.installed.is_none() && self.elapsed(work.since_ms) < INSTALLED_WAIT.0 {
-            self.ask_probe();
+        if seen.installed.is_none() && self.elapsed(work.since_ms) < INSTALLED_DIGEST_TIMEOUT.0 {
+            self.request_probe();
             return Flow::Wait;
         }
         if seen.digest.is_some() && seen.digest != seen.installed && !allow_drift {
@@ -83,8 +83,8 @@ impl Turn<'_> {
         }
         // Do not restart a database that an operator stopped. A rollback is exempt, because a plan
         // may have caused the stop.
-        let goes_back = matches!(work.intent.goal, Goal::Stage { url: None, .. });
-        let forward = work.intent.restart || !goes_back;
+        let is_rollback = matches!(work.intent.goal, Goal::Stage { url: None, .. });
+        let forward = work.intent.restart || !is_rollback;
         if probe.managed.is_held && probe.process.is_none() && forward {
             let detail = format!(
                 "the database was stopped through {}; start it there, or exclude this node from the plan",
@@ -116,11 +116,11 @@ impl Turn<'_> {
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         }
         if work.intent.restart {
-            self.change(|work| work.part = LIES);
-            return Flow::Again;
+            self.update_work(|work| work.part = FETCH_DONE);
+            return Flow::Continue;
         }
         if probe.serves(target) {
-            return self.put_back_for(Answer::AlreadyThere);
+            return self.revert_and_answer(IntentResult::AlreadyThere);
         }
         if seen.healthy && seen.digest == Some(target.digest) {
             let detail = format!(
@@ -129,8 +129,8 @@ impl Turn<'_> {
             );
             return self.fail(Step::Staging, Class::VersionMismatch, detail);
         }
-        self.change(|work| work.part = PREFLIGHT);
-        Flow::Again
+        self.update_work(|work| work.part = PREFLIGHT_DONE);
+        Flow::Continue
     }
 
     /// Downloads the target, or checks the saved copy if there is no URL. Transient failures are
@@ -143,24 +143,25 @@ impl Turn<'_> {
         back_up_data: bool,
     ) -> Flow {
         let deadlines = &work.intent.deadlines;
-        let left = deadlines
+        let remaining_ms = deadlines
             .staging
             .0
             .saturating_sub(self.elapsed(work.since_ms));
         if let Some(failure) = &work.failure {
-            let passing = matches!(failure.kind, FailureKind::Passing | FailureKind::TimedOut);
-            if !passing || work.tries > deadlines.staging_retries || left == 0 {
-                return self.fail_act(Step::Staging, Class::StagingFailed, failure);
+            let is_transient =
+                matches!(failure.kind, FailureKind::Transient | FailureKind::TimedOut);
+            if !is_transient || work.tries > deadlines.staging_retries || remaining_ms == 0 {
+                return self.fail_with_effect_error(Step::Staging, Class::StagingFailed, failure);
             }
             self.memory.retry_at_ms = self.now.ms.saturating_add(self.backoff_ms(work));
-            self.change(|work| work.failure = None);
-            return Flow::Again;
+            self.update_work(|work| work.failure = None);
+            return Flow::Continue;
         }
-        if left == 0 {
+        if remaining_ms == 0 {
             let failure = Failure::new(FailureKind::TimedOut, "staging timed out");
-            return self.fail_act(Step::Staging, Class::StagingFailed, &failure);
+            return self.fail_with_effect_error(Step::Staging, Class::StagingFailed, &failure);
         }
-        let timeout = Millis(left);
+        let timeout = Millis(remaining_ms);
         let probe = self.memory.probe.as_ref();
         let running = probe.and_then(|probe| probe.database.version.clone());
         self.run_for_work(match url {
@@ -192,8 +193,8 @@ impl Turn<'_> {
             "{} {} {}",
             self.ledger.node, work.intent.generation, work.tries
         );
-        let draw = Digest::of(seed.as_bytes());
-        let draw = u64::from(draw.as_bytes().first().copied().unwrap_or(0));
-        doubled + doubled / 4 * draw / 255
+        let jitter = Digest::of(seed.as_bytes());
+        let jitter = u64::from(jitter.as_bytes().first().copied().unwrap_or(0));
+        doubled + doubled / 4 * jitter / 255
     }
 }

@@ -4,54 +4,54 @@
 //! further methods of `StepContext`.
 
 use super::action::{Action, Effect};
-use super::input::{Done, HealthProbe, Input, Now};
-use super::ledger::{Flight, Ledger, Owner, Phase, Work};
+use super::input::{EffectDone, HealthProbe, Input, Now};
+use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::progress::Step;
 
 /// The maximum number of transitions in one call. It exceeds what any work needs, and keeps an
 /// accidental cycle from hanging the daemon.
-const MOVES_MAX: u32 = 64;
+const TRANSITIONS_MAX: u32 = 64;
 
 /// The state, the current time and the collected actions for one call of `advance`.
-pub(super) struct Turn<'a> {
+pub(super) struct StepContext<'a> {
     pub ledger: &'a mut Ledger,
     pub memory: &'a mut Memory,
     pub now: Now,
-    pub out: Vec<Action>,
+    pub actions: Vec<Action>,
 }
 
 /// Whether the work can make another transition in this call, or must wait for an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flow {
-    Again,
+    Continue,
     Wait,
 }
 
 /// Implements `advance`. Puts `Action::Persist` first if the ledger changed.
 pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
     let mut before = host.ledger.clone();
-    let mut turn = Turn {
+    let mut context = StepContext {
         ledger: &mut host.ledger,
         memory: &mut host.memory,
         now,
-        out: Vec::new(),
+        actions: Vec::new(),
     };
-    turn.carry_over_boot();
-    turn.take_in(input);
-    if turn.memory.awake {
-        turn.adopt();
-        for _ in 0..MOVES_MAX {
-            if turn.drive() == Flow::Wait {
+    context.handle_reboot();
+    context.handle_input(input);
+    if context.memory.started {
+        context.accept_new_generation();
+        for _ in 0..TRANSITIONS_MAX {
+            if context.drive() == Flow::Wait {
                 break;
             }
         }
-        turn.note_clients();
-        turn.report_changes();
-        turn.send_reports();
+        context.track_client_writes();
+        context.report_changes();
+        context.send_reports();
     }
-    let mut actions = turn.out;
+    let mut actions = context.actions;
     // Removing acknowledged reports needs no fsync. After a crash, the log acknowledges them again.
     if before.outbox.ends_with(&host.ledger.outbox) {
         before.outbox.clone_from(&host.ledger.outbox);
@@ -62,12 +62,12 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
     actions
 }
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Resets the stored times after a reboot, which restarts the boot-time clock.
     ///
     /// Timeouts start over and any permit is requested again. Otherwise a lease from the previous
     /// boot could appear to be valid.
-    fn carry_over_boot(&mut self) {
+    fn handle_reboot(&mut self) {
         if self.ledger.boot == Some(self.now.boot) {
             return;
         }
@@ -76,23 +76,25 @@ impl Turn<'_> {
         self.ledger.known.process = None;
         if let Some(work) = &mut self.ledger.work {
             work.since_ms = self.now.ms;
-            if let Some(ask) = &mut work.ask {
-                ask.sent_ms = None;
-                ask.first_ms = self.now.ms;
+            if let Some(attempt) = &mut work.permit_attempt {
+                attempt.sent_ms = None;
+                attempt.first_ms = self.now.ms;
             }
         }
     }
 
-    fn take_in(&mut self, input: Input) {
+    fn handle_input(&mut self, input: Input) {
         match input {
-            Input::Restarted => self.restart(),
+            Input::Restarted => self.handle_daemon_start(),
             Input::Tick => {}
-            Input::Applied(applied) => self.see_applied(applied),
-            Input::HealthProbe(probe) => self.see(probe),
-            Input::Done(done) => self.effect_ended(done),
-            Input::PermitRefused { permit, reason } => self.permit_refused(&permit, reason),
-            Input::ReportRefused { sequence } => self.report_refused(sequence),
-            Input::Mended { detail } => {
+            Input::AppliedState(applied) => self.handle_applied_state(applied),
+            Input::HealthProbe(probe) => self.handle_probe(probe),
+            Input::EffectDone(done) => self.handle_effect_done(done),
+            Input::PermitRefused { permit, reason } => {
+                self.handle_permit_rejection(&permit, reason)
+            }
+            Input::ReportRefused { sequence } => self.handle_report_rejection(sequence),
+            Input::Repaired { detail } => {
                 self.report(Report::Noticed(Notice::ActedIsolated { detail }));
             }
             Input::Contact { at_ms } => {
@@ -103,15 +105,15 @@ impl Turn<'_> {
 
     /// Handles a daemon start. An effect that was in flight may or may not have happened, so
     /// whatever it could have changed is probed again and is not reported as an external change.
-    fn restart(&mut self) {
+    fn handle_daemon_start(&mut self) {
         *self.memory = Memory {
-            awake: true,
+            started: true,
             started_ms: self.now.ms,
             changed_ms: self.now.ms,
             ..Memory::default()
         };
-        if let Some(Flight { act, .. }) = self.ledger.flight.take() {
-            match act {
+        if let Some(InFlightEffect { act: effect, .. }) = self.ledger.in_flight.take() {
+            match effect {
                 Effect::Swap { .. } => self.ledger.known.installed = None,
                 Effect::Stop { .. } | Effect::Start { .. } => {
                     self.ledger.known.process = None;
@@ -131,59 +133,59 @@ impl Turn<'_> {
         if !self.ledger.ready {
             self.ledger.unready_ms = self.now.ms;
         }
-        self.out.push(Action::SetReady(self.ledger.ready));
-        self.ask_probe();
+        self.actions.push(Action::SetReady(self.ledger.ready));
+        self.request_probe();
     }
 
-    fn effect_ended(&mut self, done: Done) {
-        let Some(flight) = self.ledger.flight.take_if(|flight| flight.id == done.id) else {
+    fn handle_effect_done(&mut self, done: EffectDone) {
+        let Some(flight) = self.ledger.in_flight.take_if(|flight| flight.id == done.id) else {
             return;
         };
         self.memory.changed_ms = self.now.ms;
-        self.remember(&flight.act, &done.result);
+        self.record_effect_result(&flight.act, &done.result);
         match flight.owner {
-            Owner::Work => self.work_done(&flight.act, done.result),
-            Owner::Tidying => self.tidying_done(&flight.act, &done.result),
-            Owner::Alone => self.alone_done(&flight.act, &done.result),
+            EffectOwner::Work => self.handle_work_result(&flight.act, done.result),
+            EffectOwner::Cleanup => self.handle_cleanup_result(&flight.act, &done.result),
+            EffectOwner::IsolatedRecovery => self.handle_recovery_result(&flight.act, &done.result),
         }
     }
 
     /// Makes one transition. Nothing starts while an effect is in flight, so that two effects or
     /// generations never act on the host at once (I7).
     fn drive(&mut self) -> Flow {
-        if self.ledger.flight.is_some() {
+        if self.ledger.in_flight.is_some() {
             self.cancel_if_superseded();
             return Flow::Wait;
         }
         if self.memory.probe.is_none() {
-            self.ask_probe();
+            self.request_probe();
             return Flow::Wait;
         }
-        match self.act_alone() {
+        match self.drive_recovery() {
             Some(flow) => flow,
             None if self.now.ms < self.memory.retry_at_ms => Flow::Wait,
-            None => self.go_on(),
+            None => self.drive_work(),
         }
     }
 
     /// Records an effect as in flight and emits the action that runs it.
-    pub fn run(&mut self, owner: Owner, act: Effect) -> Flow {
-        self.ledger.acts = self.ledger.acts.saturating_add(1);
-        let id = self.ledger.acts;
-        self.ledger.flight = Some(Flight {
+    pub fn run_effect(&mut self, owner: EffectOwner, effect: Effect) -> Flow {
+        self.ledger.last_effect_id = self.ledger.last_effect_id.saturating_add(1);
+        let id = self.ledger.last_effect_id;
+        self.ledger.in_flight = Some(InFlightEffect {
             id,
-            act: act.clone(),
+            act: effect.clone(),
             owner,
         });
-        self.out.push(Action::Run { id, act });
+        self.actions.push(Action::Run { id, effect });
         Flow::Wait
     }
 
     /// Requests a probe unless one is already pending.
-    pub fn ask_probe(&mut self) {
-        if !self.memory.probe_asked {
-            self.memory.probe_asked = true;
-            self.out.push(Action::HealthProbe);
+    pub fn request_probe(&mut self) {
+        if !self.memory.probe_requested {
+            self.memory.probe_requested = true;
+            self.actions.push(Action::HealthProbe);
         }
     }
 
@@ -197,7 +199,7 @@ impl Turn<'_> {
             .filter(|probe| probe.at_ms >= self.memory.changed_ms)
             .cloned();
         if fresh.is_none() {
-            self.ask_probe();
+            self.request_probe();
         }
         fresh
     }
@@ -220,7 +222,7 @@ impl Turn<'_> {
             if !ready {
                 self.ledger.unready_ms = self.now.ms;
             }
-            self.out.push(Action::SetReady(ready));
+            self.actions.push(Action::SetReady(ready));
         }
     }
 }

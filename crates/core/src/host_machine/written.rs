@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::action::DataCopy;
 use super::ledger::Work;
-use super::turn::Turn;
+use super::turn::StepContext;
 use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
 use crate::fleet::intent::Goal;
@@ -19,21 +19,21 @@ use crate::fleet::observation::Database;
 
 /// The newest data-directory copy. Starting the binary `of` restores it, in any plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Copied {
+pub struct DataCopyRecord {
     pub of: Digest,
     pub plan: PlanId,
     /// A different binary has served clients since the copy was made.
     pub is_outdated: bool,
 }
 
-impl Turn<'_> {
+impl StepContext<'_> {
     /// Records the copy that the current work makes. A retried node keeps the record of its first
     /// attempt, so that `is_outdated` is not reset.
-    pub fn note_copy(&mut self) {
-        if let Some(DataCopy { of, plan, .. }) = self.work().and_then(Work::copies) {
-            let is_same = |known: &Copied| (known.of, known.plan) == (of, plan);
-            let kept = self.ledger.copied.filter(is_same);
-            self.ledger.copied = kept.or(Some(Copied {
+    pub fn record_data_copy(&mut self) {
+        if let Some(DataCopy { of, plan, .. }) = self.work().and_then(Work::data_copy) {
+            let is_same = |known: &DataCopyRecord| (known.of, known.plan) == (of, plan);
+            let existing = self.ledger.copied.filter(is_same);
+            self.ledger.copied = existing.or(Some(DataCopyRecord {
                 of,
                 plan,
                 is_outdated: false,
@@ -46,7 +46,7 @@ impl Turn<'_> {
     ///
     /// This runs in the same call that makes the node ready. The flag is therefore persisted before
     /// any client can write, and a crash cannot hide those writes.
-    pub fn note_clients(&mut self) {
+    pub fn track_client_writes(&mut self) {
         let (Some(copied), Some(probe)) = (&mut self.ledger.copied, &self.memory.probe) else {
             return;
         };
@@ -55,7 +55,7 @@ impl Turn<'_> {
         } = probe.database;
         let is_fresh = probe.at_ms >= self.memory.changed_ms && !self.ledger.swapped;
         if digest.or(installed) != Some(copied.of) {
-            copied.is_outdated |= self.ledger.ready && probe.answers;
+            copied.is_outdated |= self.ledger.ready && probe.reports_healthy;
         } else if is_fresh && digest == installed {
             self.ledger.copied = None;
         }
@@ -63,15 +63,15 @@ impl Turn<'_> {
 
     /// Whether rolling back to `target` would discard client writes without an operator having
     /// requested it.
-    pub fn costs_writes(&self, target: Digest) -> bool {
-        let is_asked_for = matches!(
+    pub fn rollback_loses_writes(&self, target: Digest) -> bool {
+        let is_requested = matches!(
             self.work().map(|work| &work.intent.goal),
             Some(Goal::Rollback {
                 keeps_writes: false,
                 ..
             })
         );
-        self.has_older_data(target) && !is_asked_for
+        self.start_loses_writes(target) && !is_requested
     }
 
     /// Whether starting `program` would restore a copy that lacks later client writes.
@@ -79,8 +79,8 @@ impl Turn<'_> {
     /// The host never starts such a binary automatically. For example, a rollback can install the
     /// old binary and then fail to stop the new process. If that process crashes a day later,
     /// starting the installed file would discard the day's writes.
-    pub fn has_older_data(&self, program: Digest) -> bool {
-        let is_lost = |copied: Copied| copied.is_outdated && copied.of == program;
+    pub fn start_loses_writes(&self, program: Digest) -> bool {
+        let is_lost = |copied: DataCopyRecord| copied.is_outdated && copied.of == program;
         self.ledger.copied.is_some_and(is_lost)
     }
 }

@@ -10,12 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::words::{
-    answered, became, because, created, entered, followed, invalidated, names, of_scope, returns,
-    scheduled, turned,
+    describe_ca_phase, describe_drain_end, describe_invalidation, describe_node_status,
+    describe_plan_purpose, describe_result, describe_schedule, describe_scope, describe_step,
+    detail_suffix, names, status_verb,
 };
 use crate::base::base64::Base64;
 use crate::base::digest::Digest;
-use crate::base::duration::told;
+use crate::base::duration::format_duration;
 use crate::base::failure::Class;
 use crate::base::ids::{Generation, MemberId, NodeName, PlanId, SnapshotId};
 use crate::base::version;
@@ -144,7 +145,7 @@ say!("{node} is labelled {}", labels.join(", "))
     RollsScheduled {
         window: Option<Window>,
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")] cohorts: BTreeSet<String>
-    } about () => Some(scheduled(window.as_ref(), cohorts));
+    } about () => Some(describe_schedule(window.as_ref(), cohorts));
     Quarantined { version: String, sha256: Digest, why: String }
         about () => say!("release {version} was quarantined: {why}");
     QuarantineLifted { version: String, sha256: Digest }
@@ -158,7 +159,7 @@ say!("{node} is labelled {}", labels.join(", "))
         nodes: BTreeSet<NodeName>,
         approvers: BTreeSet<String>,
         #[serde(default, skip_serializing_if = "Option::is_none")] rollback: Option<RollbackPreference>
-    } about () => Some(of_scope(scope, nodes, approvers, *rollback));
+    } about () => Some(describe_scope(scope, nodes, approvers, *rollback));
     ScopeDropped { scope: NodeName }
         about () => say!("scope {scope} was removed");
     VersionRaised { from: version::Cluster, to: version::Cluster }
@@ -166,7 +167,7 @@ say!("{node} is labelled {}", labels.join(", "))
     /// A CA rotation entered `phase`. `None` means that it is complete and no member trusts the old
     /// CA.
     AuthorityReplaced { authority: Digest, phase: Option<Phase> }
-        about () => say!("{}", followed(*phase));
+        about () => say!("{}", describe_ca_phase(*phase));
     /// `node` is the leader's node, or `None` before the cluster is formed.
     TermOpened { leader: MemberId, node: Option<NodeName>, idle_ms: Option<u64> }
         about () => match node {
@@ -182,7 +183,7 @@ say!("{node} is labelled {}", labels.join(", "))
         kind: Option<Kind>,
         #[serde(default, skip_serializing_if = "Option::is_none")] version: Option<String>
     } about plan => match kind {
-        Some(kind) => say!("plan {plan} created {}", created(*kind, version.as_deref())),
+        Some(kind) => say!("plan {plan} created {}", describe_plan_purpose(*kind, version.as_deref())),
         None => say!("plan {plan} created"),
     };
     /// Includes the signed `statement`, the key and the signature, so that the approval can be
@@ -190,7 +191,7 @@ say!("{node} is labelled {}", labels.join(", "))
     PlanApproved { plan: PlanId, by: String, statement: String, key: Base64, signature: Base64 }
         about plan => say!("{by} approved plan {plan}");
     PlanStatus { plan: PlanId, from: String, to: String, detail: Option<String> }
-        about plan => say!("plan {plan} {}{}", became(from, to), because(detail));
+        about plan => say!("plan {plan} {}{}", status_verb(from, to), detail_suffix(detail));
     PlanCancelling { plan: PlanId }
         about plan => say!("plan {plan} is being cancelled");
     /// `changes` has entries such as `verify 2m → 10m`. `other_file` is set if the binary changed,
@@ -230,7 +231,7 @@ say!("plan {plan}: check `{gate}` was overridden")
     Permitted { node: NodeName, generation: Generation, kind: PermitKind, attempt: u64 }
         about node => None;
     StepEntered { plan: PlanId, node: NodeName, generation: Generation, step: Step }
-        about (plan, node) => entered(node, *step);
+        about (plan, node) => describe_step(node, *step);
     Answered {
         plan: PlanId,
         node: NodeName,
@@ -238,7 +239,7 @@ say!("plan {plan}: check `{gate}` was overridden")
         answer: String,
         detail: Option<String>,
         database: Database
-    } about (plan, node) => answered(node, answer, detail, database);
+    } about (plan, node) => describe_result(node, answer, detail, database);
     SlotFreed { node: NodeName, how: String }
         about node => (how == RELEASED).then(|| format!("the slot of {node} was released"));
     NodeStatus {
@@ -248,12 +249,12 @@ say!("plan {plan}: check `{gate}` was overridden")
         to: String,
         class: Option<Class>,
         detail: Option<String>
-    } about (plan, node) => turned(node, to, detail);
+    } about (plan, node) => describe_node_status(node, to, detail);
     /// The node's host became unreachable. `class` is the consequence for the plan.
     CutOff { plan: PlanId, node: NodeName, class: Class }
         about (plan, node) => say!("{node} is unreachable");
     HeardAgain { plan: PlanId, node: NodeName, after_ms: u64 }
-        about (plan, node) => say!("{node} is reachable again after {}", told(*after_ms));
+        about (plan, node) => say!("{node} is reachable again after {}", format_duration(*after_ms));
     ExternalChange { node: NodeName, detail: String }
         about node => say!("{node} was changed outside aegis-updates: {detail}");
     ActedIsolated { node: NodeName, detail: String }
@@ -262,11 +263,11 @@ say!("plan {plan}: check `{gate}` was overridden")
         about node => say!("the external change to {node} was accepted");
     /// An operator changed the drain to end in `after_ms`, where 0 means now.
     Undrained { plan: PlanId, node: NodeName, #[serde(default)] after_ms: u64 }
-        about (plan, node) => Some(returns(node, *after_ms));
+        about (plan, node) => Some(describe_drain_end(node, *after_ms));
 
     /// An empty `keys` means all keys.
     CacheInvalidated { keys: Vec<String>, epoch: u64 }
-        about () => Some(invalidated(keys, *epoch));
+        about () => Some(describe_invalidation(keys, *epoch));
     SnapshotProposed { snapshot: SnapshotId, epoch: u64, digest: Option<Digest>, #[serde(default)] proposer: String }
         about () => None;
     /// `backup` is the name that the database gave the backup.

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::fact::Fact;
 use crate::base::digest::Digest;
-use crate::base::packed::USUAL_BYTES;
+use crate::base::packed::INITIAL_CAPACITY;
 
 /// One record of the journal. Readers that may meet facts from a newer build use a raw type for
 /// `F`.
@@ -66,7 +66,7 @@ impl<F: Serialize> Record<F> {
     }
 
     /// Computes the chain hash that this record must have if it follows `previous`.
-    pub fn link(&self, previous: &Digest) -> Digest {
+    pub fn chain_hash(&self, previous: &Digest) -> Digest {
         let Self {
             index,
             ordinal,
@@ -91,7 +91,7 @@ impl<F: Serialize> Record<F> {
             reason,
             self.fact_json(),
         );
-        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
         bytes.extend_from_slice(previous.as_bytes());
         // Serializing numbers, strings and JSON values cannot fail.
         let _ = serde_json::to_writer(&mut bytes, &body);
@@ -100,7 +100,7 @@ impl<F: Serialize> Record<F> {
 }
 
 /// Shortens an actor for display: a token or person to its name, and a member to "the cluster".
-pub fn who(actor: &str) -> &str {
+pub fn actor_name(actor: &str) -> &str {
     match actor.split_once(' ') {
         Some(("token" | "person", id)) => id,
         Some(("member", _)) => "the cluster",
@@ -109,14 +109,14 @@ pub fn who(actor: &str) -> &str {
 }
 
 /// Returns whether `name` is the token, person or host in `actor`.
-pub fn is_by(actor: &str, name: &str) -> bool {
+pub fn actor_matches(actor: &str, name: &str) -> bool {
     match actor.split_once(' ') {
         Some(("token" | "host", known)) => known == name,
         Some(("person", at)) => {
             at == name
                 || at
                     .rsplit_once('@')
-                    .is_some_and(|(who, host)| who == name || host == name)
+                    .is_some_and(|(actor_name, host)| actor_name == name || host == name)
         }
         _ => false,
     }
@@ -127,7 +127,7 @@ pub fn is_by(actor: &str, name: &str) -> bool {
 pub fn first_break(start: Digest, records: &[Record]) -> Option<(u64, u32)> {
     let mut previous = start;
     for record in records {
-        if record.chain != record.link(&previous) {
+        if record.chain != record.chain_hash(&previous) {
             return Some((record.index, record.ordinal));
         }
         previous = record.chain;
@@ -140,11 +140,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_person_is_found_by_name_and_by_host() {
-        let asked = ["anna", "db1", "anna@db1", "bob", "db2"];
-        let found = asked.map(|name| is_by("person anna@db1", name));
+    fn actor_matches_person_by_name_or_host() {
+        let names = ["anna", "db1", "anna@db1", "bob", "db2"];
+        let found = names.map(|name| actor_matches("person anna@db1", name));
         assert_eq!(found, [true, true, true, false, false]);
-        assert!(is_by("host db1", "db1") && !is_by("member db1", "db1"));
+        assert!(actor_matches("host db1", "db1") && !actor_matches("member db1", "db1"));
     }
 
     #[test]
@@ -166,7 +166,7 @@ mod tests {
                 chain: start,
                 stored_fact: None,
             };
-            record.chain = record.link(&previous);
+            record.chain = record.chain_hash(&previous);
             previous = record.chain;
             records.push(record);
         }

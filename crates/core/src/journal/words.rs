@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::duration::told;
+use crate::base::duration::format_duration;
 use crate::base::ids::NodeName;
-use crate::base::text::few;
+use crate::base::text::format_names;
 use crate::fleet::ca_replacement::Phase;
 use crate::fleet::observation::Database;
 use crate::plans::progress::Step;
@@ -14,7 +14,7 @@ use crate::plans::window::Window;
 use crate::scopes::RollbackPreference;
 
 /// Describes the phase of a CA rotation. `None` means that it is complete.
-pub const fn followed(phase: Option<Phase>) -> &'static str {
+pub const fn describe_ca_phase(phase: Option<Phase>) -> &'static str {
     match phase {
         Some(Phase::Trust) => "CA rotation started",
         Some(Phase::Show) => "members are switching to certificates from the new CA",
@@ -24,7 +24,7 @@ pub const fn followed(phase: Option<Phase>) -> &'static str {
 }
 
 /// Returns the verb phrase for a change of a plan's status.
-pub fn became<'a>(from: &str, to: &'a str) -> &'a str {
+pub fn status_verb<'a>(from: &str, to: &'a str) -> &'a str {
     match (from, to) {
         ("Pending", "InProgress") => "started",
         (_, "InProgress") => "resumed",
@@ -39,12 +39,12 @@ pub fn became<'a>(from: &str, to: &'a str) -> &'a str {
 }
 
 /// Formats an optional detail as a suffix that starts with a colon.
-pub fn because(detail: &Option<String>) -> String {
+pub fn detail_suffix(detail: &Option<String>) -> String {
     let detail = detail.as_ref().map(|detail| format!(": {detail}"));
     detail.unwrap_or_default()
 }
 
-pub fn of_scope(
+pub fn describe_scope(
     scope: &NodeName,
     nodes: &BTreeSet<NodeName>,
     approvers: &BTreeSet<String>,
@@ -57,12 +57,14 @@ pub fn of_scope(
     } else {
         format!("; approvers: {}", approvers.join(" and "))
     };
-    let back = rollback.map_or_else(String::new, |rollback| format!("; {}", rollback.told()));
-    format!("scope {scope}: {}{by}{back}", nodes.join(", "))
+    let rollback_text = rollback.map_or_else(String::new, |rollback| {
+        format!("; {}", rollback.description())
+    });
+    format!("scope {scope}: {}{by}{rollback_text}", nodes.join(", "))
 }
 
 /// Describes when releases are rolled automatically, and for which cohorts.
-pub fn scheduled(window: Option<&Window>, cohorts: &BTreeSet<String>) -> String {
+pub fn describe_schedule(window: Option<&Window>, cohorts: &BTreeSet<String>) -> String {
     let Some(window) = window else {
         return "releases are rolled only when an operator starts a roll".to_owned();
     };
@@ -75,15 +77,15 @@ pub fn scheduled(window: Option<&Window>, cohorts: &BTreeSet<String>) -> String 
     format!("new releases are rolled automatically: {window} (UTC){also}")
 }
 
-pub fn returns(node: &NodeName, after_ms: u64) -> String {
+pub fn describe_drain_end(node: &NodeName, after_ms: u64) -> String {
     match after_ms {
         0 => format!("the drain of {node} ends now"),
-        _ => format!("the drain of {node} ends in {}", told(after_ms)),
+        _ => format!("the drain of {node} ends in {}", format_duration(after_ms)),
     }
 }
 
 /// Describes the purpose of a new plan.
-pub fn created(kind: Kind, version: Option<&str>) -> String {
+pub fn describe_plan_purpose(kind: Kind, version: Option<&str>) -> String {
     match kind {
         Kind::Update => format!("to roll {}", version.unwrap_or("a release")),
         Kind::Restart => "to restart the databases".to_owned(),
@@ -93,16 +95,16 @@ pub fn created(kind: Kind, version: Option<&str>) -> String {
 }
 
 /// Describes the step that a node entered. Returns `None` for steps that take only a moment.
-pub fn entered(node: &NodeName, step: Step) -> Option<String> {
+pub fn describe_step(node: &NodeName, step: Step) -> Option<String> {
     match step {
         Step::Flushing | Step::BackingUp | Step::Swapping => None,
-        _ => Some(format!("{node} is {}", step.doing())),
+        _ => Some(format!("{node} is {}", step.description())),
     }
 }
 
 /// Describes a host's result. Failures return `None`, because the node's status change reports
 /// them.
-pub fn answered(
+pub fn describe_result(
     node: &NodeName,
     answer: &str,
     detail: &Option<String>,
@@ -111,7 +113,7 @@ pub fn answered(
     match (answer, &database.version) {
         ("failed", _) => None,
         ("staged", _) => Some(format!("{node} is staged and ready")),
-        ("returned", _) => Some(format!("{node} was reverted{}", because(detail))),
+        ("returned", _) => Some(format!("{node} was reverted{}", detail_suffix(detail))),
         (_, Some(version)) if database.healthy => Some(format!("{node} is running {version}")),
         _ => None,
     }
@@ -119,18 +121,18 @@ pub fn answered(
 
 /// Describes a node's new status in its plan. Returns `None` if a host's result already reports the
 /// change.
-pub fn turned(node: &NodeName, to: &str, detail: &Option<String>) -> Option<String> {
-    let became = match to {
+pub fn describe_node_status(node: &NodeName, to: &str, detail: &Option<String>) -> Option<String> {
+    let status_verb = match to {
         "Failed" => "failed",
         "NeedsOperator" => "needs an operator",
         "Skipped" => "was skipped",
         "Pending" => "will be retried",
         _ => return None,
     };
-    Some(format!("{node} {became}{}", because(detail)))
+    Some(format!("{node} {status_verb}{}", detail_suffix(detail)))
 }
 
-pub fn invalidated(keys: &[String], epoch: u64) -> String {
+pub fn describe_invalidation(keys: &[String], epoch: u64) -> String {
     match keys {
         [] => format!("all cache entries older than cache epoch {epoch} were invalidated"),
         [key] => format!("cache key {key} was invalidated at cache epoch {epoch}"),
@@ -145,6 +147,6 @@ pub fn names(nodes: &[NodeName]) -> String {
     let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
     match names.len() {
         ..=3 => names.join(" and "),
-        _ => few(&names),
+        _ => format_names(&names),
     }
 }

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::data_policy::DataPolicy;
-use super::origins::archive_at;
+use super::origins::archive_digest;
 use super::spec::Release;
 use crate::base::base64::Base64;
 use crate::base::ids::PlanId;
@@ -35,8 +35,8 @@ pub fn statement(
         version, sha256, ..
     } = release;
     // The archive's digest covers the other files that are unpacked with the binary.
-    let archive = archive_at(&release.url).map(|archive| format!("archive {archive}\n"));
-    let data = data.map(DataPolicy::lines).unwrap_or_default();
+    let archive = archive_digest(&release.url).map(|archive| format!("archive {archive}\n"));
+    let data = data.map(DataPolicy::statement_lines).unwrap_or_default();
     let data: String = data.into_iter().map(|line| line + "\n").collect();
     format!(
         "aegis-updates: I approve\ncluster {cluster}\nplan {plan}\nrevision {revision}\nversion {version}\n\

@@ -34,7 +34,7 @@ described_as_text!(
 
 impl AtOnce {
     /// Returns the node count for a cluster of `nodes` nodes.
-    pub fn of(self, nodes: usize) -> u32 {
+    pub fn resolve(self, nodes: usize) -> u32 {
         let count = match self {
             Self::Nodes(count) => return count,
             Self::Share(Share::Percent(share)) => nodes.saturating_mul(share) / 100,
@@ -85,8 +85,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_is_at_least_one_node_and_auto_leaves_one_to_fail() {
-        let of = |text: &str, nodes| text.parse::<AtOnce>().map(|asked| asked.of(nodes));
+    fn percentage_and_auto_resolve_to_node_counts() {
+        let of = |text: &str, nodes| text.parse::<AtOnce>().map(|limit| limit.resolve(nodes));
         assert_eq!([of("25%", 3), of("25%", 40)], [Ok(1), Ok(10)]);
         assert_eq!(
             [of("0", 3), of("7", 3)],
@@ -95,8 +95,8 @@ mod tests {
         );
         let auto = [1, 2, 3, 5, 7, 9].map(|nodes| of("auto", nodes));
         assert_eq!(auto, [1, 1, 1, 1, 2, 3].map(Ok));
-        for wrong in ["0%", "101%", "%", "-1%", "half", ""] {
-            assert!(of(wrong, 3).is_err(), "{wrong}");
+        for invalid in ["0%", "101%", "%", "-1%", "half", ""] {
+            assert!(of(invalid, 3).is_err(), "{invalid}");
         }
     }
 }

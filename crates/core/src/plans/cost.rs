@@ -20,40 +20,42 @@ pub struct Cost {
 impl Plan {
     /// Updates the cost after a node's status changed, which may have taken it out of rotation or
     /// returned it.
-    pub fn count_away(&mut self, name: &NodeName, run_ms: u64) {
+    pub fn track_rotation(&mut self, name: &NodeName, run_ms: u64) {
         let Some(node) = self.nodes.get_mut(name) else {
             return;
         };
-        if node.status.leaves_balancer() && node.away_since_run_ms.is_none() {
-            node.away_since_run_ms = Some(run_ms);
+        if node.status.leaves_rotation() && node.out_of_rotation_since_run_ms.is_none() {
+            node.out_of_rotation_since_run_ms = Some(run_ms);
             self.cost.began_run_ms.get_or_insert(run_ms);
             let away = self.nodes.values();
-            let away = away.filter(|node| node.away_since_run_ms.is_some()).count();
+            let away = away
+                .filter(|node| node.out_of_rotation_since_run_ms.is_some())
+                .count();
             self.cost.away_most = self
                 .cost
                 .away_most
                 .max(u32::try_from(away).unwrap_or(u32::MAX));
-        } else if node.status.serves_again() {
-            self.is_back(name, run_ms);
+        } else if node.status.is_back_in_rotation() {
+            self.record_back_in_rotation(name, run_ms);
         }
     }
 
     /// Records that a node is back in rotation. This follows from its status or, for a skipped or
     /// failed node, from its host's report.
-    pub fn is_back(&mut self, name: &NodeName, run_ms: u64) {
+    pub fn record_back_in_rotation(&mut self, name: &NodeName, run_ms: u64) {
         let node = self.nodes.get_mut(name);
-        if let Some(since) = node.and_then(|node| node.away_since_run_ms.take()) {
+        if let Some(since) = node.and_then(|node| node.out_of_rotation_since_run_ms.take()) {
             let longest = &mut self.cost.away_longest_ms;
             *longest = run_ms.saturating_sub(since).max(*longest);
         }
     }
 
     /// Finalizes the cost when the plan ends, including nodes that are still out of rotation.
-    pub fn end_count(&mut self, run_ms: u64) {
+    pub fn finalize_cost(&mut self, run_ms: u64) {
         let away = self
             .nodes
             .values()
-            .filter_map(|node| node.away_since_run_ms);
+            .filter_map(|node| node.out_of_rotation_since_run_ms);
         let longest = away.map(|since| run_ms.saturating_sub(since)).max();
         self.cost.away_longest_ms = self.cost.away_longest_ms.max(longest.unwrap_or_default());
     }

@@ -60,7 +60,7 @@ impl DataPolicy {
     }
 
     /// The first cluster version in which a command may carry this policy.
-    pub fn since(&self) -> Cluster {
+    pub fn min_cluster_version(&self) -> Cluster {
         if self.is_default() {
             Cluster::FIRST
         } else {
@@ -73,7 +73,7 @@ impl DataPolicy {
     }
 
     /// One line per deviation from the default. Approvers sign these lines.
-    pub fn lines(&self) -> Vec<String> {
+    pub fn statement_lines(&self) -> Vec<String> {
         let accepted = self.accept_loss.iter();
         let mut lines: Vec<_> = accepted
             .map(|model| format!("accept-loss {model}"))

@@ -92,17 +92,23 @@ impl Deadlines {
     /// Describes each field that differs in `new`, such as `verify 2m → 10m`.
     pub fn changes(&self, new: &Self) -> Vec<String> {
         // Serializing plain data cannot fail.
-        let whole = |of: &Self| serde_json::to_value(of).unwrap_or_default();
-        let (was, is) = (whole(self), whole(new));
-        let fields = was.as_object().into_iter().flatten();
-        let told = |value: &Value| {
+        let to_json = |of: &Self| serde_json::to_value(of).unwrap_or_default();
+        let (before, after) = (to_json(self), to_json(new));
+        let fields = before.as_object().into_iter().flatten();
+        let format_value = |value: &Value| {
             value
                 .as_str()
                 .map_or_else(|| value.to_string(), str::to_owned)
         };
         fields
-            .filter(|(name, was)| is.get(name) != Some(was))
-            .map(|(name, was)| format!("{name} {} → {}", told(was), told(&is[name])))
+            .filter(|(name, before)| after.get(name) != Some(before))
+            .map(|(name, before)| {
+                format!(
+                    "{name} {} → {}",
+                    format_value(before),
+                    format_value(&after[name])
+                )
+            })
             .collect()
     }
 
@@ -121,19 +127,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_told_from_what_to_what() {
-        let (was, mut is) = (Deadlines::default(), Deadlines::default());
-        assert_eq!(was.changes(&is), Vec::<String>::new());
-        (is.verify, is.health_successes) = (Millis::seconds(600), 5);
+    fn changes_list_old_and_new_values() {
+        let (before, mut after) = (Deadlines::default(), Deadlines::default());
+        assert_eq!(before.changes(&after), Vec::<String>::new());
+        (after.verify, after.health_successes) = (Millis::seconds(600), 5);
         assert_eq!(
-            was.changes(&is),
+            before.changes(&after),
             ["health_successes 3 → 5", "verify 2m → 10m"]
         );
     }
 
     /// A corrupted ledger file on a host can contain arbitrarily large durations.
     #[test]
-    fn endless_patience_is_no_overflow() {
+    fn soaking_max_saturates() {
         let endless = Deadlines {
             soak: Millis(u64::MAX),
             ..Deadlines::default()

@@ -69,7 +69,7 @@ impl Gate {
 
     /// Returns whether the check applies only because the plan's author requested it, so that
     /// waiting for it is expected.
-    pub const fn is_asked_for(self) -> bool {
+    pub const fn is_opt_in(self) -> bool {
         matches!(self, Self::Window | Self::Snapshot)
     }
 

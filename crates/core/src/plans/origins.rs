@@ -8,18 +8,18 @@ use std::fmt;
 
 use url::Url;
 
-use crate::base::address::without_secrets;
+use crate::base::address::redact_url;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
 
 /// The URL allowlist. An empty list allows nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Origins {
-    allowed: Vec<Allowed>,
+    allowed: Vec<AllowlistEntry>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Allowed {
+enum AllowlistEntry {
     /// A whole scheme, such as `https://`, which allows every host.
     Scheme(String),
     /// A prefix, such as `https://releases.example.org/aegis/`, which allows that host and port and
@@ -36,30 +36,30 @@ pub struct NotAllowed {
     pub why: String,
 }
 
-const UPLOAD: &str = "upload";
+const UPLOAD_SCHEME: &str = "upload";
 /// The URL fragment that holds the digest of the download, in the convention that pip uses.
-const ARCHIVE: &str = "#sha256=";
+const DIGEST_FRAGMENT: &str = "#sha256=";
 
 /// Returns the digest of the archive that contains the binary, if the URL has one. Hosts that
 /// unpack a whole release verify the archive against it.
-pub fn archive_at(url: &str) -> Option<Digest> {
-    url.rsplit_once(ARCHIVE)?.1.parse().ok()
+pub fn archive_digest(url: &str) -> Option<Digest> {
+    url.rsplit_once(DIGEST_FRAGMENT)?.1.parse().ok()
 }
 
 /// Returns `url` with its fragment replaced by the archive's digest.
-pub fn in_archive(url: &str, archive: &Digest) -> String {
+pub fn with_archive_digest(url: &str, archive: &Digest) -> String {
     let plain = url.split('#').next().unwrap_or_default();
-    format!("{plain}{ARCHIVE}{archive}")
+    format!("{plain}{DIGEST_FRAGMENT}{archive}")
 }
 
 /// Returns the URL of a binary that an operator uploaded to this node's member.
-pub fn taken_by(node: &NodeName) -> String {
-    format!("{UPLOAD}://{node}")
+pub fn upload_url(node: &NodeName) -> String {
+    format!("{UPLOAD_SCHEME}://{node}")
 }
 
 /// Returns the node that received an upload, or `None` if `url` is not an upload URL.
-pub fn taker(url: &Url) -> Option<NodeName> {
-    let host = url.host_str().filter(|_| url.scheme() == UPLOAD)?;
+pub fn upload_node(url: &Url) -> Option<NodeName> {
+    let host = url.host_str().filter(|_| url.scheme() == UPLOAD_SCHEME)?;
     host.parse().ok()
 }
 
@@ -75,48 +75,55 @@ impl Origins {
 
     /// Returns the parsed URL if it is well formed and the allowlist permits it.
     pub fn check(&self, url: &str) -> Result<Url, NotAllowed> {
-        let refuse = |why: &str| Err(refused(url, why));
+        let reject = |why: &str| Err(rejection(url, why));
         // URL parsers drop or rewrite these characters, so the fetched URL would differ from the
         // text.
-        let odd = |sign: char| sign.is_whitespace() || sign.is_control() || sign == '\\';
-        if url.contains(odd) {
-            return refuse("the URL contains whitespace, a control character or a backslash");
+        let suspicious = |character: char| {
+            character.is_whitespace() || character.is_control() || character == '\\'
+        };
+        if url.contains(suspicious) {
+            return reject("the URL contains whitespace, a control character or a backslash");
         }
         let Ok(parsed) = Url::parse(url) else {
-            return refuse("it is not a valid URL");
+            return reject("it is not a valid URL");
         };
-        if !matches!(parsed.scheme(), "http" | "https" | "file" | UPLOAD) {
-            return refuse("the scheme must be http, https or file");
+        if !matches!(parsed.scheme(), "http" | "https" | "file" | UPLOAD_SCHEME) {
+            return reject("the scheme must be http, https or file");
         }
-        if parsed.scheme() == UPLOAD && taker(&parsed).is_none() {
-            return refuse("an upload URL must contain a node name");
+        if parsed.scheme() == UPLOAD_SCHEME && upload_node(&parsed).is_none() {
+            return reject("an upload URL must contain a node name");
         }
         if !parsed.username().is_empty() || parsed.password().is_some() {
-            return refuse("the URL must not contain credentials");
+            return reject("the URL must not contain credentials");
         }
         if parsed.scheme() == "file" && parsed.host().is_some() {
-            return refuse("a file URL must not contain a host");
+            return reject("a file URL must not contain a host");
         }
         // Servers differ in how they decode an encoded slash or dot, so such a path could escape an
         // allowed directory.
         let path = parsed.path().to_ascii_lowercase();
-        let odd = path.contains("%2f") || path.contains("%2e");
-        if path.contains("%5c") || (odd && parsed.scheme() == "file") {
-            return refuse("the path contains an encoded slash, dot or backslash");
+        let suspicious = path.contains("%2f") || path.contains("%2e");
+        if path.contains("%5c") || (suspicious && parsed.scheme() == "file") {
+            return reject("the path contains an encoded slash, dot or backslash");
         }
-        let covering = |allowed: &&Allowed| allowed.covers(&parsed);
+        let covering = |allowed: &&AllowlistEntry| allowed.covers(&parsed);
         let mut covering = self.allowed.iter().filter(covering);
         let why = match covering.next() {
             None => "it does not match any entry in the URL allowlist",
-            Some(_) if !odd => return Ok(parsed),
-            Some(first) if first.is_whole() || covering.any(Allowed::is_whole) => {
+            Some(_) if !suspicious => return Ok(parsed),
+            Some(first)
+                if first.covers_whole_host() || covering.any(AllowlistEntry::covers_whole_host) =>
+            {
                 return Ok(parsed);
             }
             Some(_) => {
                 "the path contains an encoded slash or dot, so the URL allowlist must include the whole host"
             }
         };
-        refuse(&format!("{why}; to allow it, run `{}`", self.with(&parsed)))
+        reject(&format!(
+            "{why}; to allow it, run `{}`",
+            self.allow_command(&parsed)
+        ))
     }
 
     /// Returns whether an entry matches `url`. Unlike `check`, this does no other validation.
@@ -126,11 +133,11 @@ impl Origins {
 
     /// Returns the command that adds the URL's host, or a file's directory, to the current
     /// allowlist.
-    fn with(&self, url: &Url) -> String {
-        let prefix = |place| url.join(place).ok().map(Allowed::Prefix);
+    fn allow_command(&self, url: &Url) -> String {
+        let prefix = |path| url.join(path).ok().map(AllowlistEntry::Prefix);
         let new = match url.scheme() {
             "file" => prefix("."),
-            UPLOAD => Some(Allowed::Scheme(UPLOAD.to_owned())),
+            UPLOAD_SCHEME => Some(AllowlistEntry::Scheme(UPLOAD_SCHEME.to_owned())),
             _ => prefix("/"),
         };
         let all = self.allowed.iter().chain(&new).map(ToString::to_string);
@@ -139,16 +146,18 @@ impl Origins {
     }
 }
 
-impl Allowed {
+impl AllowlistEntry {
     fn covers(&self, url: &Url) -> bool {
         match self {
             Self::Scheme(scheme) => url.scheme() == scheme,
-            Self::Prefix(prefix) => same_origin(prefix, url) && below(prefix.path(), url.path()),
+            Self::Prefix(prefix) => {
+                same_origin(prefix, url) && is_path_below(prefix.path(), url.path())
+            }
         }
     }
 
     /// Returns whether the entry allows every path on a host.
-    fn is_whole(&self) -> bool {
+    fn covers_whole_host(&self) -> bool {
         match self {
             Self::Scheme(_) => true,
             Self::Prefix(prefix) => prefix.path() == "/",
@@ -156,7 +165,7 @@ impl Allowed {
     }
 }
 
-impl fmt::Display for Allowed {
+impl fmt::Display for AllowlistEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Scheme(scheme) => write!(f, "{scheme}://"),
@@ -173,33 +182,33 @@ pub fn same_origin(one: &Url, other: &Url) -> bool {
 }
 
 /// Matches whole path segments: `/a` covers `/a` and `/a/b`, but not `/ab`.
-fn below(prefix: &str, path: &str) -> bool {
+fn is_path_below(prefix: &str, path: &str) -> bool {
     match path.strip_prefix(prefix) {
         Some(rest) => rest.is_empty() || prefix.ends_with('/') || rest.starts_with('/'),
         None => false,
     }
 }
 
-fn parse_entry(entry: &str) -> Result<Allowed, NotAllowed> {
-    if let Some(scheme @ ("http" | "https" | "file" | UPLOAD)) = entry.strip_suffix("://") {
-        return Ok(Allowed::Scheme(scheme.to_owned()));
+fn parse_entry(entry: &str) -> Result<AllowlistEntry, NotAllowed> {
+    if let Some(scheme @ ("http" | "https" | "file" | UPLOAD_SCHEME)) = entry.strip_suffix("://") {
+        return Ok(AllowlistEntry::Scheme(scheme.to_owned()));
     }
     let why = "an allowlist entry must be a scheme such as https:// or the URL of a directory";
-    let url = Url::parse(entry).map_err(|_| refused(entry, why))?;
+    let url = Url::parse(entry).map_err(|_| rejection(entry, why))?;
     let plain = url.username().is_empty()
         && url.password().is_none()
         && url.query().is_none()
         && url.fragment().is_none();
     if plain && matches!(url.scheme(), "http" | "https" | "file") {
-        Ok(Allowed::Prefix(url))
+        Ok(AllowlistEntry::Prefix(url))
     } else {
-        Err(refused(entry, why))
+        Err(rejection(entry, why))
     }
 }
 
-fn refused(url: &str, why: &str) -> NotAllowed {
+fn rejection(url: &str, why: &str) -> NotAllowed {
     NotAllowed {
-        url: without_secrets(url),
+        url: redact_url(url),
         why: why.to_owned(),
     }
 }
@@ -221,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_covers_its_host_port_and_directory_only() {
+    fn prefix_covers_only_its_host_port_and_directory() {
         let list = ["https://releases.example.org/aegis"];
         for good in [
             "https://releases.example.org/aegis",
@@ -249,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn encoded_slash_needs_a_whole_host_and_its_refusal_says_how() {
+    fn encoded_slash_requires_whole_host_entry() {
         let url = "https://gitlab.example/api/v4/projects/db%2Faegis/packages/generic/a/1.1.0/a";
         for whole in [
             "https://",
@@ -262,18 +271,18 @@ mod tests {
             );
         }
         let list = ["file:///srv/", "https://gitlab.example/api/"];
-        let refused = Origins::parse(list).unwrap().check(url).unwrap_err();
+        let rejection = Origins::parse(list).unwrap().check(url).unwrap_err();
         let command = "`aegis-updates cluster set --url-allow \
                        file:///srv/,https://gitlab.example/api/,https://gitlab.example/`";
-        assert!(refused.why.contains("encoded slash"), "{refused}");
-        assert!(refused.why.ends_with(command), "{refused}");
+        assert!(rejection.why.contains("encoded slash"), "{rejection}");
+        assert!(rejection.why.ends_with(command), "{rejection}");
     }
 
     #[test]
-    fn what_is_not_covered_comes_with_the_command_and_without_its_query() {
+    fn rejection_suggests_command_and_redacts_query() {
         let list = Origins::parse(["https://github.com/"]).unwrap();
-        let refused = |url| list.check(url).unwrap_err().to_string();
-        let text = refused("https://assets.example:8443/a/b?sig=horse");
+        let rejection = |url| list.check(url).unwrap_err().to_string();
+        let text = rejection("https://assets.example:8443/a/b?sig=horse");
         assert_eq!(
             text,
             "https://assets.example:8443/a/b?… is not allowed: it does not match any entry in the URL allowlist; \
@@ -281,13 +290,13 @@ mod tests {
              `aegis-updates cluster set --url-allow https://github.com/,https://assets.example:8443/`"
         );
         assert!(
-            refused("file:///srv/releases/a")
+            rejection("file:///srv/releases/a")
                 .ends_with("https://github.com/,file:///srv/releases/`")
         );
     }
 
     #[test]
-    fn a_host_alone_covers_no_longer_host_no_other_port_and_no_name_before_an_at() {
+    fn host_entry_rejects_lookalike_urls() {
         for list in [["https://host"], ["https://host/"]] {
             for good in [
                 "https://host/a",
@@ -330,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn dots_are_followed_before_the_directory_is_compared() {
+    fn dot_segments_are_resolved_before_matching() {
         let list = ["https://host/aegis/"];
         assert!(allows(&list, "https://host/other/../aegis/a"));
         for bad in [
@@ -346,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn files_need_an_entry_of_their_own_and_an_empty_list_allows_nothing() {
+    fn file_urls_need_their_own_entry() {
         assert!(!allows(&["http://", "https://"], "file:///srv/releases/a"));
         assert!(allows(&["file:///srv/releases"], "file:///srv/releases/a"));
         assert!(!allows(
@@ -362,24 +371,24 @@ mod tests {
     }
 
     #[test]
-    fn a_url_says_what_archive_it_leads_to_and_is_allowed_as_before() {
+    fn archive_digest_round_trips_through_url() {
         let digest = Digest::of(b"archive");
-        let url = in_archive("https://host/aegis/a.tar.gz#old", &digest);
+        let url = with_archive_digest("https://host/aegis/a.tar.gz#old", &digest);
         assert_eq!(url, format!("https://host/aegis/a.tar.gz#sha256={digest}"));
-        assert_eq!(archive_at(&url), Some(digest));
-        assert_eq!(without_secrets(&url), url);
+        assert_eq!(archive_digest(&url), Some(digest));
+        assert_eq!(redact_url(&url), url);
         assert!(allows(&["https://host/aegis/"], &url));
         for other in [
             "https://host/a",
             "https://host/a#sha256=1",
             "https://host/a#b",
         ] {
-            assert_eq!(archive_at(other), None);
+            assert_eq!(archive_digest(other), None);
         }
     }
 
     #[test]
-    fn a_number_for_a_host_is_the_host_it_stands_for() {
+    fn numeric_host_is_normalized() {
         assert!(!allows(
             &["http://releases.example.org/"],
             "http://2130706433/x"
@@ -388,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_cannot_be_meant_are_refused() {
+    fn invalid_entries_are_rejected() {
         for bad in [
             "releases.example.org",
             "ftp://",

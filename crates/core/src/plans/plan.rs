@@ -17,7 +17,7 @@ use super::data_policy::DataPolicy;
 use super::edit::Edit;
 use super::gates::Gate;
 use super::progress::{self, Progress};
-use super::spec::{Binary, Kind, Release, Until};
+use super::spec::{Binary, DrainExpiry, Kind, Release};
 pub use super::status::{Direction, Status};
 use super::strategy::Strategy;
 use crate::base::failure::Class;
@@ -46,7 +46,7 @@ pub enum Scope {
 
 /// Why and when an active plan began to roll back, and which nodes that covers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Turn {
+pub struct RollbackCause {
     pub scope: Scope,
     pub class: Class,
     pub since_run_ms: u64,
@@ -60,9 +60,11 @@ pub struct Plan {
     /// `None` if each node has its own target, as in a restart or a rollback plan.
     pub release: Option<Release>,
     /// For a plan of kind `Rollback`, the plan that it undoes.
-    pub takes_back: Option<PlanId>,
+    #[serde(rename = "takes_back")]
+    pub rolls_back: Option<PlanId>,
     /// The requested nodes. `None` means every node that is registered when the plan is executed.
-    pub asked_nodes: Option<BTreeSet<NodeName>>,
+    #[serde(rename = "asked_nodes")]
+    pub requested_nodes: Option<BTreeSet<NodeName>>,
     pub strategy: Strategy,
     /// Increases with every change by an operator. Proposals carry the revision that they are based
     /// on.
@@ -80,10 +82,12 @@ pub struct Plan {
     /// becomes `Cancelled`.
     pub cancelling: bool,
     /// Set when the plan begins to roll back, and retained after it ends.
-    pub turn: Option<Turn>,
+    #[serde(rename = "turn")]
+    pub rollback: Option<RollbackCause>,
     /// Whether an operator requested the rollback.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub back_by_hand: bool,
+    #[serde(rename = "back_by_hand")]
+    pub is_manual_rollback: bool,
     /// Set when quorum was lost. When run time reaches it, every node is rolled back.
     pub notice_until_run_ms: Option<u64>,
     /// When the plan last made progress, for `progress_deadline`.
@@ -95,7 +99,7 @@ pub struct Plan {
     pub canary: Canary,
     /// For a drain plan, when the nodes return to rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub until: Option<Until>,
+    pub until: Option<DrainExpiry>,
     /// The safety checks that an operator has overridden for this plan.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub overridden: BTreeSet<Gate>,
@@ -127,7 +131,7 @@ pub struct Plan {
 
 /// The error for an event that is not allowed in the plan's current status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WrongStatus {
+pub struct InvalidPlanTransition {
     pub status: String,
     pub event: String,
 }
@@ -155,34 +159,34 @@ pub const EDGES: &[(&str, &str, &str)] = &[
 
 impl Plan {
     /// Returns the database backup that this plan restores on `node`, if any.
-    pub fn restores(&self, node: &NodeName) -> Option<String> {
+    pub fn backup_to_restore(&self, node: &NodeName) -> Option<String> {
         self.nodes
             .get(node)?
             .backup
             .clone()
-            .filter(|_| self.leads_back())
+            .filter(|_| self.is_rollback_plan())
     }
 
-    pub fn execute(&mut self) -> Result<(), WrongStatus> {
-        self.edge(
+    pub fn execute(&mut self) -> Result<(), InvalidPlanTransition> {
+        self.transition(
             "execute",
             |status| matches!(status, Status::Pending),
             Status::InProgress,
         )
     }
 
-    pub fn pause(&mut self, quorum_lost: bool) -> Result<(), WrongStatus> {
+    pub fn pause(&mut self, quorum_lost: bool) -> Result<(), InvalidPlanTransition> {
         let of = match self.status {
             Status::InProgress => Direction::Forward,
             Status::RollingBack => Direction::Back,
-            _ => return Err(self.wrong("pause")),
+            _ => return Err(self.invalid_transition("pause")),
         };
         self.status = Status::Paused { of, quorum_lost };
         self.notice_until_run_ms = None;
         Ok(())
     }
 
-    pub fn resume(&mut self, direction: Direction) -> Result<(), WrongStatus> {
+    pub fn resume(&mut self, direction: Direction) -> Result<(), InvalidPlanTransition> {
         let to = match direction {
             Direction::Forward => Status::InProgress,
             Direction::Back => Status::RollingBack,
@@ -190,7 +194,7 @@ impl Plan {
         if self.canary == Canary::Waits {
             self.canary = Canary::Passed;
         }
-        self.edge(
+        self.transition(
             "resume",
             |status| matches!(status, Status::Paused { .. }),
             to,
@@ -199,32 +203,32 @@ impl Plan {
 
     /// Starts rolling back. If a rollback has already begun, its scope is widened and never
     /// narrowed.
-    pub fn turn(&mut self, turn: Turn) -> Result<(), WrongStatus> {
-        if !self.status.is_live() {
-            return Err(self.wrong("turn"));
+    pub fn rollback(&mut self, rollback_cause: RollbackCause) -> Result<(), InvalidPlanTransition> {
+        if !self.status.is_active() {
+            return Err(self.invalid_transition("turn"));
         }
-        self.turn = Some(match (self.turn.take(), turn) {
+        self.rollback = Some(match (self.rollback.take(), rollback_cause) {
             (
-                Some(Turn {
-                    scope: Scope::Nodes(mut had),
+                Some(RollbackCause {
+                    scope: Scope::Nodes(mut covered),
                     ..
                 }),
-                Turn {
+                RollbackCause {
                     scope: Scope::Nodes(more),
                     class,
                     since_run_ms,
                 },
             ) => {
-                had.extend(more);
-                Turn {
-                    scope: Scope::Nodes(had),
+                covered.extend(more);
+                RollbackCause {
+                    scope: Scope::Nodes(covered),
                     class,
                     since_run_ms,
                 }
             }
             (
                 Some(
-                    old @ Turn {
+                    old @ RollbackCause {
                         scope: Scope::All, ..
                     },
                 ),
@@ -238,30 +242,30 @@ impl Plan {
         Ok(())
     }
 
-    pub fn complete(&mut self) -> Result<(), WrongStatus> {
-        self.edge(
+    pub fn complete(&mut self) -> Result<(), InvalidPlanTransition> {
+        self.transition(
             "complete",
             |status| matches!(status, Status::InProgress),
             Status::Completed,
         )
     }
 
-    pub fn fail(&mut self, detail: String) -> Result<(), WrongStatus> {
-        self.edge("fail", Status::is_live, Status::Failed)?;
+    pub fn fail(&mut self, detail: String) -> Result<(), InvalidPlanTransition> {
+        self.transition("fail", Status::is_active, Status::Failed)?;
         self.detail = Some(detail);
         Ok(())
     }
 
-    pub fn rolled_back(&mut self) -> Result<(), WrongStatus> {
-        self.edge(
+    pub fn rolled_back(&mut self) -> Result<(), InvalidPlanTransition> {
+        self.transition(
             "rolled_back",
             |status| matches!(status, Status::RollingBack),
             Status::RolledBack,
         )
     }
 
-    pub fn cancelled(&mut self) -> Result<(), WrongStatus> {
-        let may = |status: &Status| {
+    pub fn cancelled(&mut self) -> Result<(), InvalidPlanTransition> {
+        let is_allowed = |status: &Status| {
             matches!(
                 status,
                 Status::Pending
@@ -272,7 +276,7 @@ impl Plan {
                     }
             )
         };
-        self.edge("cancelled", may, Status::Cancelled)
+        self.transition("cancelled", is_allowed, Status::Cancelled)
     }
 
     /// Returns the binary that this plan installs on `node`.
@@ -289,28 +293,28 @@ impl Plan {
     }
 
     /// Returns whether this plan was created to undo another plan.
-    pub fn leads_back(&self) -> bool {
+    pub fn is_rollback_plan(&self) -> bool {
         self.kind == Kind::Rollback
     }
 
     /// Returns whether plans of this kind can be rolled back.
-    pub fn can_turn(&self) -> bool {
+    pub fn can_roll_back(&self) -> bool {
         matches!(self.kind, Kind::Update | Kind::Restart)
     }
 
     /// Returns whether this is a plan of kind `Rollback` that may currently disrupt more nodes.
-    pub fn is_rollback(&self) -> bool {
-        self.leads_back() && self.goes_forward()
+    pub fn is_running_rollback_plan(&self) -> bool {
+        self.is_rollback_plan() && self.is_advancing()
     }
 
     /// Returns whether the plan may disrupt more nodes to move them to its target.
-    pub fn goes_forward(&self) -> bool {
+    pub fn is_advancing(&self) -> bool {
         self.status == Status::InProgress && !self.cancelling && self.notice_until_run_ms.is_none()
     }
 
     /// Returns whether the plan's own rollback, running or paused, covers `node`.
-    pub fn takes_back(&self, node: &NodeName) -> bool {
-        let turned = matches!(
+    pub fn rolls_back(&self, node: &NodeName) -> bool {
+        let is_rolling_back = matches!(
             self.status,
             Status::RollingBack
                 | Status::Paused {
@@ -318,28 +322,33 @@ impl Plan {
                     ..
                 }
         );
-        turned
-            && self.turn.as_ref().is_some_and(|turn| match &turn.scope {
-                Scope::All => true,
-                Scope::Nodes(nodes) => nodes.contains(node),
-            })
+        is_rolling_back
+            && self
+                .rollback
+                .as_ref()
+                .is_some_and(|rollback_cause| match &rollback_cause.scope {
+                    Scope::All => true,
+                    Scope::Nodes(nodes) => nodes.contains(node),
+                })
     }
 
     /// Returns whether a node may be skipped.
     ///
     /// In a hard fork, a skipped node would stay on a version that must never run alongside the new
     /// one. A rollback may always skip nodes, so that one node cannot block it.
-    pub fn may_leave_behind(&self) -> bool {
-        let goes_back = match self.status {
+    pub fn may_skip_nodes(&self) -> bool {
+        let is_rolling_back = match self.status {
             Status::RollingBack => true,
             Status::Paused { of, .. } => of == Direction::Back,
             _ => false,
         };
-        !self.strategy.hard_fork || self.leads_back() || goes_back
+        !self.strategy.hard_fork || self.is_rollback_plan() || is_rolling_back
     }
 
     pub fn is_irreversible(&self) -> bool {
-        self.release.as_ref().is_some_and(Release::has_no_way_back)
+        self.release
+            .as_ref()
+            .is_some_and(Release::prevents_rollback)
     }
 
     pub fn backs_up_data(&self) -> bool {
@@ -348,26 +357,26 @@ impl Plan {
 
     /// Returns the nodes in `scope` on which a rollback would lose client writes, because it
     /// restores the data directory from before the update.
-    pub fn written_since(&self, scope: &Scope) -> Vec<&NodeName> {
+    pub fn nodes_losing_writes(&self, scope: &Scope) -> Vec<&NodeName> {
         let changed = self.backs_up_data();
-        let is_meant = |name: &NodeName| match scope {
+        let is_in_scope = |name: &NodeName| match scope {
             Scope::All => true,
             Scope::Nodes(nodes) => nodes.contains(name),
         };
         let nodes = self.nodes.iter();
-        let nodes = nodes.filter(|(name, node)| changed && node.has_served && is_meant(name));
+        let nodes = nodes.filter(|(name, node)| changed && node.has_served && is_in_scope(name));
         nodes.map(|(name, _)| name).collect()
     }
 
     /// Returns whether this is a hard fork in which a node other than `node` has not yet been
     /// verified on the new release.
-    pub fn has_others_behind(&self, node: &NodeName) -> bool {
-        let is_there = |status: &progress::Status| match status {
+    pub fn has_other_unverified_nodes(&self, node: &NodeName) -> bool {
+        let is_verified = |status: &progress::Status| match status {
             progress::Status::Updating { step } => *step >= Some(progress::Step::Rejoining),
             status => *status == progress::Status::Updated,
         };
         let mut others = self.nodes.iter().filter(|(name, _)| *name != node);
-        self.strategy.hard_fork && others.any(|(_, other)| !is_there(&other.status))
+        self.strategy.hard_fork && others.any(|(_, other)| !is_verified(&other.status))
     }
 
     pub fn all_staged(&self) -> bool {
@@ -379,14 +388,14 @@ impl Plan {
         })
     }
 
-    fn edge(
+    fn transition(
         &mut self,
         event: &str,
-        may: impl Fn(&Status) -> bool,
+        is_allowed: impl Fn(&Status) -> bool,
         to: Status,
-    ) -> Result<(), WrongStatus> {
-        if !may(&self.status) {
-            return Err(self.wrong(event));
+    ) -> Result<(), InvalidPlanTransition> {
+        if !is_allowed(&self.status) {
+            return Err(self.invalid_transition(event));
         }
         self.status = to;
         if self.status.is_final() {
@@ -396,8 +405,8 @@ impl Plan {
         Ok(())
     }
 
-    fn wrong(&self, event: &str) -> WrongStatus {
-        WrongStatus {
+    fn invalid_transition(&self, event: &str) -> InvalidPlanTransition {
+        InvalidPlanTransition {
             status: self.status.name().to_owned(),
             event: event.to_owned(),
         }
@@ -413,8 +422,8 @@ mod tests {
             id: PlanId(1),
             kind: Kind::Rollback,
             release: None,
-            takes_back: None,
-            asked_nodes: None,
+            rolls_back: None,
+            requested_nodes: None,
             strategy: Strategy::default(),
             revision: 1,
             creator: String::new(),
@@ -424,8 +433,8 @@ mod tests {
             ended_wall_ms: None,
             status,
             cancelling: false,
-            turn: None,
-            back_by_hand: false,
+            rollback: None,
+            is_manual_rollback: false,
             notice_until_run_ms: None,
             progressed_run_ms: 0,
             nodes: shared::Map::default(),
@@ -446,7 +455,7 @@ mod tests {
 
     /// Applies every event to every status and compares the result with `EDGES`.
     #[test]
-    fn the_table_is_what_the_methods_do() {
+    fn transition_table_matches_methods() {
         let paused = |of| Status::Paused {
             of,
             quorum_lost: false,
@@ -462,14 +471,17 @@ mod tests {
             Status::RolledBack,
             Status::Cancelled,
         ];
-        type Event = (&'static str, fn(&mut Plan) -> Result<(), WrongStatus>);
+        type Event = (
+            &'static str,
+            fn(&mut Plan) -> Result<(), InvalidPlanTransition>,
+        );
         let events: [Event; 9] = [
             ("execute", Plan::execute),
             ("pause", |plan| plan.pause(false)),
             ("resume", |plan| plan.resume(Direction::Forward)),
             ("resume", |plan| plan.resume(Direction::Back)),
             ("turn", |plan| {
-                plan.turn(Turn {
+                plan.rollback(RollbackCause {
                     scope: Scope::All,
                     class: Class::QuorumLost,
                     since_run_ms: 0,
@@ -493,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_final_never_changes() {
+    fn final_status_rejects_transitions() {
         for status in [
             Status::Completed,
             Status::Failed,
@@ -503,7 +515,7 @@ mod tests {
             let mut plan = plan(status.clone());
             assert!(plan.pause(false).is_err() && plan.fail(String::new()).is_err());
             assert!(
-                plan.turn(Turn {
+                plan.rollback(RollbackCause {
                     scope: Scope::All,
                     class: Class::QuorumLost,
                     since_run_ms: 0

@@ -31,7 +31,7 @@ pub enum Step {
 
 impl Step {
     /// The steps of an update, in order.
-    pub const OF_ROLL: [Self; 9] = [
+    pub const UPDATE_STEPS: [Self; 9] = [
         Self::Staging,
         Self::Draining,
         Self::Flushing,
@@ -44,7 +44,7 @@ impl Step {
     ];
 
     /// The steps that follow a grant, in order.
-    pub const TAKEN: [Self; 8] = [
+    pub const GRANTED_STEPS: [Self; 8] = [
         Self::Draining,
         Self::Flushing,
         Self::BackingUp,
@@ -56,7 +56,7 @@ impl Step {
     ];
 
     /// Describes the step, to complete a sentence such as `db2 is restarting`.
-    pub const fn doing(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::Staging => "fetching the release",
             Self::Draining => "draining",
@@ -177,13 +177,15 @@ pub struct Progress {
     /// The furthest point that the update has reached. Steps that are repeated after a revert do
     /// not count as progress of the plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reached: Option<Reach>,
+    pub reached: Option<Milestone>,
     /// When the node left rotation for this plan. `None` while it is in rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub away_since_run_ms: Option<u64>,
+    #[serde(rename = "away_since_run_ms")]
+    pub out_of_rotation_since_run_ms: Option<u64>,
     /// When the node's host was recorded as unreachable. `None` while it is reachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cut_off_since_run_ms: Option<u64>,
+    #[serde(rename = "cut_off_since_run_ms")]
+    pub unreachable_since_run_ms: Option<u64>,
     /// Whether clients may have written data through the plan's binary.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_served: bool,
@@ -198,7 +200,7 @@ pub struct Progress {
 
 /// A point in a node's update, ordered by status and then by step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Reach {
+pub enum Milestone {
     Staging,
     Staged,
     Granted(Option<Step>),
@@ -206,7 +208,7 @@ pub enum Reach {
 
 /// The error for an event that is not allowed in the node's current status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WrongEdge {
+pub struct InvalidNodeTransition {
     pub from: String,
     pub event: String,
 }
@@ -229,7 +231,7 @@ impl Status {
     }
 
     /// Returns whether entering this status takes the node out of rotation.
-    pub const fn leaves_balancer(&self) -> bool {
+    pub const fn leaves_rotation(&self) -> bool {
         matches!(
             self,
             Self::Updating {
@@ -241,7 +243,7 @@ impl Status {
     }
 
     /// Returns whether the node is back in rotation in this status.
-    pub const fn serves_again(&self) -> bool {
+    pub const fn is_back_in_rotation(&self) -> bool {
         matches!(
             self,
             Self::Updating {
@@ -256,7 +258,7 @@ impl Status {
 
     /// Returns whether clients may be reaching the new binary. They do by the end of Rejoining at
     /// the latest.
-    const fn serves_new(&self) -> bool {
+    const fn serves_new_binary(&self) -> bool {
         matches!(
             self,
             Self::Updating {
@@ -267,11 +269,11 @@ impl Status {
 
     /// Returns how far the update is, or `None` if it has not started or is no longer moving
     /// forward.
-    const fn reach(&self) -> Option<Reach> {
+    const fn milestone(&self) -> Option<Milestone> {
         match self {
-            Self::Staging => Some(Reach::Staging),
-            Self::Staged => Some(Reach::Staged),
-            Self::Updating { step } => Some(Reach::Granted(*step)),
+            Self::Staging => Some(Milestone::Staging),
+            Self::Staged => Some(Milestone::Staged),
+            Self::Updating { step } => Some(Milestone::Granted(*step)),
             _ => None,
         }
     }
@@ -285,31 +287,31 @@ impl Status {
     }
 
     /// The host started staging.
-    pub fn stage(&self) -> Result<Self, WrongEdge> {
+    pub fn stage(&self) -> Result<Self, InvalidNodeTransition> {
         match self {
             Self::Pending | Self::Staging => Ok(Self::Staging),
-            _ => Err(self.wrong("stage")),
+            _ => Err(self.invalid_transition("stage")),
         }
     }
 
     /// The host has stored and verified the new binary.
-    pub fn staged(&self) -> Result<Self, WrongEdge> {
+    pub fn staged(&self) -> Result<Self, InvalidNodeTransition> {
         match self {
             Self::Pending | Self::Staging => Ok(Self::Staged),
-            _ => Err(self.wrong("staged")),
+            _ => Err(self.invalid_transition("staged")),
         }
     }
 
     /// The leader granted the update, or renewed the grant.
-    pub fn grant(&self) -> Result<Self, WrongEdge> {
+    pub fn grant(&self) -> Result<Self, InvalidNodeTransition> {
         match self {
             Self::Staged | Self::Updating { .. } => Ok(Self::Updating { step: None }),
-            _ => Err(self.wrong("grant")),
+            _ => Err(self.invalid_transition("grant")),
         }
     }
 
     /// The host entered a step.
-    pub fn enter(&self, step: Step) -> Result<Self, WrongEdge> {
+    pub fn enter(&self, step: Step) -> Result<Self, InvalidNodeTransition> {
         match self {
             Self::Pending | Self::Staging if step == Step::Staging => Ok(Self::Staging),
             Self::Updating { .. } if step != Step::Staging => {
@@ -318,86 +320,92 @@ impl Status {
             Self::RollingBack { .. } if step != Step::Staging => {
                 Ok(Self::RollingBack { step: Some(step) })
             }
-            _ => Err(self.wrong("enter")),
+            _ => Err(self.invalid_transition("enter")),
         }
     }
 
     /// The node is healthy and runs the plan's binary with the expected version.
-    pub fn updated(&self) -> Result<Self, WrongEdge> {
+    pub fn updated(&self) -> Result<Self, InvalidNodeTransition> {
         match self {
             Self::Pending | Self::Staging | Self::Updating { .. } => Ok(Self::Updated),
-            _ => Err(self.wrong("updated")),
+            _ => Err(self.invalid_transition("updated")),
         }
     }
 
     /// The node was reverted before its binary was swapped. It can get another grant.
-    pub fn return_grant(&self) -> Result<Self, WrongEdge> {
+    pub fn return_grant(&self) -> Result<Self, InvalidNodeTransition> {
         match self {
             Self::Updating { .. } => Ok(Self::Staged),
-            _ => Err(self.wrong("return_grant")),
+            _ => Err(self.invalid_transition("return_grant")),
         }
     }
 
-    pub fn fail(&self, class: Class, detail: String) -> Result<Self, WrongEdge> {
+    pub fn fail(&self, class: Class, detail: String) -> Result<Self, InvalidNodeTransition> {
         match self {
             Self::Pending
             | Self::Staging
             | Self::Staged
             | Self::Updating { .. }
             | Self::Updated => Ok(Self::Failed { class, detail }),
-            _ => Err(self.wrong("fail")),
+            _ => Err(self.invalid_transition("fail")),
         }
     }
 
     /// The node failed, and nothing more is attempted automatically.
-    pub fn need_operator(&self, class: Class, detail: String) -> Result<Self, WrongEdge> {
+    pub fn need_operator(
+        &self,
+        class: Class,
+        detail: String,
+    ) -> Result<Self, InvalidNodeTransition> {
         match self {
             Self::Pending
             | Self::Staging
             | Self::Updating { .. }
             | Self::Updated
             | Self::RollingBack { .. } => Ok(Self::NeedsOperator { class, detail }),
-            _ => Err(self.wrong("need_operator")),
+            _ => Err(self.invalid_transition("need_operator")),
         }
     }
 
     /// The leader granted a rollback to the rollback target, or renewed that grant.
-    pub fn grant_rollback(&self) -> Result<Self, WrongEdge> {
+    pub fn grant_rollback(&self) -> Result<Self, InvalidNodeTransition> {
         match self {
             Self::Failed { .. }
             | Self::Updated
             | Self::Updating { .. }
             | Self::RollingBack { .. } => Ok(Self::RollingBack { step: None }),
-            _ => Err(self.wrong("grant_rollback")),
+            _ => Err(self.invalid_transition("grant_rollback")),
         }
     }
 
     /// The node runs its rollback target again.
-    pub fn rolled_back(&self) -> Result<Self, WrongEdge> {
+    pub fn rolled_back(&self) -> Result<Self, InvalidNodeTransition> {
         match self {
             Self::RollingBack { .. } | Self::Failed { .. } => Ok(Self::RolledBack),
-            _ => Err(self.wrong("rolled_back")),
+            _ => Err(self.invalid_transition("rolled_back")),
         }
     }
 
     /// An operator or the plan's strategy skipped the node.
-    pub fn skip(&self, reason: String) -> Result<Self, WrongEdge> {
+    pub fn skip(&self, reason: String) -> Result<Self, InvalidNodeTransition> {
         match self {
-            Self::Updated | Self::RolledBack | Self::Skipped { .. } => Err(self.wrong("skip")),
+            Self::Updated | Self::RolledBack | Self::Skipped { .. } => {
+                Err(self.invalid_transition("skip"))
+            }
             _ => Ok(Self::Skipped { reason }),
         }
     }
 
     /// An operator requested another attempt.
-    pub fn retry(&self) -> Result<Self, WrongEdge> {
+    pub fn retry(&self) -> Result<Self, InvalidNodeTransition> {
         match self {
             Self::Failed { .. } | Self::Skipped { .. } => Ok(Self::Pending),
-            _ => Err(self.wrong("retry")),
+            _ => Err(self.invalid_transition("retry")),
         }
     }
 
-    fn wrong(&self, event: &str) -> WrongEdge {
-        WrongEdge {
+    fn invalid_transition(&self, event: &str) -> InvalidNodeTransition {
+        InvalidNodeTransition {
             from: self.name().to_owned(),
             event: event.to_owned(),
         }
@@ -419,8 +427,8 @@ impl Progress {
             target: None,
             permitted: false,
             reached: None,
-            away_since_run_ms: None,
-            cut_off_since_run_ms: None,
+            out_of_rotation_since_run_ms: None,
+            unreachable_since_run_ms: None,
             has_served: false,
             backup: None,
             data_notes: Vec::new(),
@@ -431,25 +439,25 @@ impl Progress {
     /// does not.
     pub fn enter(&mut self, status: Status, run_ms: u64) -> bool {
         self.since_run_ms = run_ms;
-        let reach = status.reach();
-        let farther = reach.is_none() || reach > self.reached;
-        if farther {
-            self.reached = reach;
+        let milestone = status.milestone();
+        let is_progress = milestone.is_none() || milestone > self.reached;
+        if is_progress {
+            self.reached = milestone;
         }
-        self.has_served |= self.permitted && status.serves_new();
+        self.has_served |= self.permitted && status.serves_new_binary();
         self.status = status;
-        farther
+        is_progress
     }
 
     /// Records the rollback target from a preflight report, and returns the target in effect.
     ///
     /// The target is fixed once the node has had a drain permit. A node that is retried may already
     /// run the plan's binary, and would otherwise report that as its rollback target.
-    pub fn goes_back_to(&mut self, said: &Binary) -> &Binary {
+    pub fn record_rollback_target(&mut self, reported: &Binary) -> &Binary {
         if !self.permitted {
             self.rollback_target = None;
         }
-        self.rollback_target.get_or_insert_with(|| said.clone())
+        self.rollback_target.get_or_insert_with(|| reported.clone())
     }
 }
 
@@ -461,7 +469,7 @@ mod tests {
 
     /// Applies every event to every status and compares the result with `EDGES`.
     #[test]
-    fn the_table_is_what_the_methods_do() {
+    fn transition_table_matches_methods() {
         let (class, detail) = (Class::DrainFailed, String::new);
         let statuses = [
             Status::Pending,

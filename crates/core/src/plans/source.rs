@@ -5,18 +5,18 @@ use semver::Version;
 
 use super::origins::{NotAllowed, Origins};
 
-const PLACE: &str = "{version}";
+const PLACEHOLDER: &str = "{version}";
 
 /// Returns the URL of `version` by filling in the template.
-pub fn at(source: &str, version: &Version) -> String {
-    source.replace(PLACE, &version.to_string())
+pub fn url_for(source: &str, version: &Version) -> String {
+    source.replace(PLACEHOLDER, &version.to_string())
 }
 
 /// Validates a template when it is set. A URL outside the allowlist would otherwise fail with every
 /// plan.
 pub fn check(source: &str, origins: &Origins) -> Result<(), NotAllowed> {
-    let url = at(source, &Version::new(1, 0, 0));
-    if !source.contains(PLACE) {
+    let url = url_for(source, &Version::new(1, 0, 0));
+    if !source.contains(PLACEHOLDER) {
         return Err(NotAllowed {
             url,
             why: "a release source must contain {version}, as in https://releases.example.com/{version}/aegis-server"
@@ -31,12 +31,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_source_has_a_place_for_the_version_and_is_allowed() {
+    fn source_needs_placeholder_and_allowed_origin() {
         let origins = Origins::parse(["https://releases.example/"]).unwrap();
         let good = "https://releases.example/v{version}/server-{version}";
         assert_eq!(check(good, &origins), Ok(()));
         assert_eq!(
-            at(good, &Version::new(0, 3, 1)),
+            url_for(good, &Version::new(0, 3, 1)),
             "https://releases.example/v0.3.1/server-0.3.1"
         );
         for bad in [

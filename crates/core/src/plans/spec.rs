@@ -58,7 +58,7 @@ pub struct Release {
 
 /// A release that was uploaded to a member ahead of any plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Uploaded {
+pub struct UploadedRelease {
     /// A sequence number that increases with each upload.
     pub number: u64,
     /// The number of plans that had been created at the time of the upload.
@@ -81,12 +81,12 @@ impl Release {
     }
 
     /// Returns whether the release has this version, ignoring build metadata.
-    pub fn is(&self, version: &Version) -> bool {
+    pub fn has_version(&self, version: &Version) -> bool {
         self.version.cmp_precedence(version).is_eq()
     }
 
     /// Returns whether the release is irreversible and has no data-directory copy to roll back to.
-    pub const fn has_no_way_back(&self) -> bool {
+    pub const fn prevents_rollback(&self) -> bool {
         self.irreversible && !self.back_up_data
     }
 
@@ -101,7 +101,7 @@ impl Release {
 /// When a drained node automatically returns to rotation. `run_ms` is on the cluster's run clock.
 /// An isolated host compares `wall_ms` with its own clock instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Until {
+pub struct DrainExpiry {
     pub run_ms: u64,
     pub wall_ms: u64,
 }

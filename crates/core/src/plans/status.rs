@@ -43,7 +43,7 @@ impl Status {
     }
 
     /// Returns whether the plan has started and has not ended.
-    pub const fn is_live(&self) -> bool {
+    pub const fn is_active(&self) -> bool {
         matches!(
             self,
             Self::InProgress | Self::Paused { .. } | Self::RollingBack

@@ -130,7 +130,7 @@ pub enum OnHandoffFailure {
 }
 
 /// The typical time to stop, start and verify a database. The real one takes four to five seconds.
-const RESTART_USUAL: Millis = Millis::seconds(5);
+const TYPICAL_RESTART: Millis = Millis::seconds(5);
 
 impl Default for Strategy {
     fn default() -> Self {
@@ -162,7 +162,7 @@ impl Default for Strategy {
 impl Strategy {
     /// Returns the strategy with the settings that a hard fork implies. Other strategies are
     /// unchanged.
-    pub fn completed(self) -> Self {
+    pub fn normalized(self) -> Self {
         if self.hard_fork {
             Self {
                 max_unavailable: u32::MAX,
@@ -185,11 +185,13 @@ impl Strategy {
     pub fn min_available_of(&self, nodes: usize) -> usize {
         let others = nodes.saturating_sub(self.max_unavailable as usize);
         self.min_available
-            .map_or(majority(nodes).min(others), |asked| asked as usize)
+            .map_or(majority(nodes).min(others), |configured| {
+                configured as usize
+            })
     }
 
     /// Estimates how long updating `nodes` nodes takes if nothing blocks or fails.
-    pub fn takes(&self, nodes: usize, deadlines: &Deadlines) -> Millis {
+    pub fn estimate_duration(&self, nodes: usize, deadlines: &Deadlines) -> Millis {
         let at_once = usize::try_from(self.max_unavailable).unwrap_or(usize::MAX);
         let waves = nodes.div_ceil(at_once.max(1)) as u64;
         let waits = [
@@ -197,22 +199,27 @@ impl Strategy {
             deadlines.ready_settle,
             deadlines.soak,
         ];
-        let each = waits
+        let per_wave = waits
             .iter()
-            .fold(RESTART_USUAL.0, |sum, wait| sum.saturating_add(wait.0));
-        Millis(each.saturating_mul(waves))
+            .fold(TYPICAL_RESTART.0, |sum, wait| sum.saturating_add(wait.0));
+        Millis(per_wave.saturating_mul(waves))
     }
 
     /// Returns how much of the update window must remain for a node's update to start.
     ///
     /// This is normally the time for one node. Before the first node it is the time for all
     /// remaining nodes, provided that the window is long enough for that.
-    pub fn needs(&self, window: &Window, left: usize, began: bool) -> Millis {
-        let all = self.takes(left, &self.deadlines);
-        if !began && all.0 <= window.length_ms() {
+    pub fn required_window_time(
+        &self,
+        window: &Window,
+        remaining_nodes: usize,
+        has_started: bool,
+    ) -> Millis {
+        let all = self.estimate_duration(remaining_nodes, &self.deadlines);
+        if !has_started && all.0 <= window.length_ms() {
             all
         } else {
-            self.takes(1, &self.deadlines)
+            self.estimate_duration(1, &self.deadlines)
         }
     }
 }
@@ -222,8 +229,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_floor_is_the_smaller_of_majority_and_the_rest() {
-        let floor = |nodes, down| {
+    fn default_min_available_is_capped_at_majority() {
+        let min_available = |nodes, down| {
             Strategy {
                 max_unavailable: down,
                 ..Strategy::default()
@@ -232,12 +239,12 @@ mod tests {
         };
         assert_eq!(
             [
-                floor(1, 1),
-                floor(2, 1),
-                floor(3, 1),
-                floor(5, 1),
-                floor(5, 2),
-                floor(5, 3)
+                min_available(1, 1),
+                min_available(2, 1),
+                min_available(3, 1),
+                min_available(5, 1),
+                min_available(5, 2),
+                min_available(5, 3)
             ],
             [0, 1, 2, 3, 3, 2]
         );

@@ -6,14 +6,14 @@ use std::cmp::Ordering;
 use semver::Version;
 
 /// Parses a version from a request: strict semver with an optional `v` prefix.
-pub fn asked(text: &str) -> Result<Version, semver::Error> {
-    Version::parse(bare(text))
+pub fn parse_requested(text: &str) -> Result<Version, semver::Error> {
+    Version::parse(strip_v_prefix(text))
 }
 
 /// Returns whether two version strings name the same version. If either cannot be parsed, they are
 /// compared as text.
-pub fn same(one: &str, other: &str) -> bool {
-    match (said(one), said(other)) {
+pub fn is_same(one: &str, other: &str) -> bool {
+    match (parse_reported(one), parse_reported(other)) {
         (Some(one), Some(other)) => one.cmp_precedence(&other) == Ordering::Equal,
         _ => one == other,
     }
@@ -21,23 +21,25 @@ pub fn same(one: &str, other: &str) -> bool {
 
 /// Returns whether `release` is newer than `running`. False if `running` cannot be parsed.
 pub fn is_newer(release: &Version, running: &str) -> bool {
-    said(running).is_some_and(|running| release.cmp_precedence(&running) == Ordering::Greater)
+    parse_reported(running)
+        .is_some_and(|running| release.cmp_precedence(&running) == Ordering::Greater)
 }
 
 /// Returns whether `release` is older than `running`. False if `running` cannot be parsed.
 pub fn is_older(release: &Version, running: &str) -> bool {
-    said(running).is_some_and(|running| release.cmp_precedence(&running) == Ordering::Less)
+    parse_reported(running)
+        .is_some_and(|running| release.cmp_precedence(&running) == Ordering::Less)
 }
 
-fn bare(text: &str) -> &str {
+fn strip_v_prefix(text: &str) -> &str {
     let text = text.trim();
     text.strip_prefix(['v', 'V']).unwrap_or(text)
 }
 
 /// Parses a version that a database reported. This is more lenient than for requests: `1.2` means
 /// `1.2.0`, and `2026.01.05` is accepted.
-fn said(text: &str) -> Option<Version> {
-    let text = bare(text);
+fn parse_reported(text: &str) -> Option<Version> {
+    let text = strip_v_prefix(text);
     let (numbers, label) = text.split_at(text.find(['-', '+']).unwrap_or(text.len()));
     let numbers: Result<Vec<u64>, _> = numbers.split('.').map(str::parse).collect();
     let (major, minor, patch) = match numbers.ok()?[..] {
@@ -62,17 +64,20 @@ mod tests {
             "1.2",
             " 1.2.0\n",
         ] {
-            assert!(same("1.2.0", other) && same(other, "v1.2.0"), "{other}");
+            assert!(
+                is_same("1.2.0", other) && is_same(other, "v1.2.0"),
+                "{other}"
+            );
         }
         for other in ["1.2.1", "1.2.0-rc.1", "v1.20", "1.2.0.0", "latest", ""] {
-            assert!(!same("1.2.0", other), "{other}");
+            assert!(!is_same("1.2.0", other), "{other}");
         }
-        assert!(same("nightly", "nightly") && same("2026.01.05", "2026.1.5"));
+        assert!(is_same("nightly", "nightly") && is_same("2026.01.05", "2026.1.5"));
     }
 
     #[test]
     fn version_with_v_is_ordered_like_one_without() {
-        let release = asked("v1.1.0").unwrap();
+        let release = parse_requested("v1.1.0").unwrap();
         assert_eq!(release, Version::new(1, 1, 0));
         for newer in ["v1.3.0", "1.3", "1.1.1+build1", "10.0.0", "2026.01.05"] {
             assert!(is_older(&release, newer), "{newer}");
@@ -80,6 +85,6 @@ mod tests {
         for no_newer in ["v1.1.0", "1.1.0+build9", "1.1.0-rc.1", "v1.0.9", "nightly"] {
             assert!(!is_older(&release, no_newer), "{no_newer}");
         }
-        assert!(asked("latest").is_err() && asked("1.2").is_err());
+        assert!(parse_requested("latest").is_err() && parse_requested("1.2").is_err());
     }
 }

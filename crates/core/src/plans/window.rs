@@ -9,9 +9,9 @@ use crate::base::text::{described_as_text, serde_as_text};
 const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 const DAILY: &str = "daily";
 const MINUTE_MS: u64 = 60_000;
-const DAY: u64 = 24 * 60;
+const MINUTES_PER_DAY: u64 = 24 * 60;
 /// The index in `DAYS` of 1 January 1970, a Thursday.
-const FIRST_DAY: u64 = 3;
+const EPOCH_WEEKDAY: u64 = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Window {
@@ -29,8 +29,8 @@ impl Window {
 
     /// Returns the time until the window closes, or `None` if it is closed.
     pub fn left_ms(&self, wall_ms: u64) -> Option<u64> {
-        let began = |day: u64| self.begin_ms(day).filter(|begin| *begin <= wall_ms);
-        let today = wall_ms / MINUTE_MS / DAY;
+        let began = |day: u64| self.opening_ms(day).filter(|begin| *begin <= wall_ms);
+        let today = wall_ms / MINUTE_MS / MINUTES_PER_DAY;
         // A window that spans midnight belongs to the day on which it opens.
         let days = [Some(today), today.checked_sub(1)];
         let ends = days.into_iter().flatten().filter_map(began);
@@ -42,8 +42,8 @@ impl Window {
 
     /// Returns the time until the window next opens.
     pub fn begins_in_ms(&self, wall_ms: u64) -> u64 {
-        let today = wall_ms / MINUTE_MS / DAY;
-        let mut begins = (today..=today + 7).filter_map(|day| self.begin_ms(day));
+        let today = wall_ms / MINUTE_MS / MINUTES_PER_DAY;
+        let mut begins = (today..=today + 7).filter_map(|day| self.opening_ms(day));
         let next = begins.find(|begin| *begin > wall_ms);
         next.map_or(0, |begin| begin - wall_ms)
     }
@@ -52,17 +52,17 @@ impl Window {
         let minutes = if self.begins < self.ends {
             self.ends - self.begins
         } else {
-            DAY + self.ends - self.begins
+            MINUTES_PER_DAY + self.ends - self.begins
         };
         minutes * MINUTE_MS
     }
 
     /// Returns when the window opens on `day`, counted from the Unix epoch, or `None` if it does
     /// not open that day.
-    fn begin_ms(&self, day: u64) -> Option<u64> {
-        let of_week = usize::try_from((day + FIRST_DAY) % 7).ok()?;
-        let is_on = self.days.get(of_week).copied().unwrap_or_default();
-        is_on.then(|| (day * DAY + self.begins).saturating_mul(MINUTE_MS))
+    fn opening_ms(&self, day: u64) -> Option<u64> {
+        let weekday = usize::try_from((day + EPOCH_WEEKDAY) % 7).ok()?;
+        let is_on = self.days.get(weekday).copied().unwrap_or_default();
+        is_on.then(|| (day * MINUTES_PER_DAY + self.begins).saturating_mul(MINUTE_MS))
     }
 }
 
@@ -70,13 +70,13 @@ impl FromStr for Window {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || {
+        let invalid = || {
             format!(
                 "invalid update window `{text}`: expected days and a UTC time range, such as `daily 02:00-04:00` or `sat,sun 02:00-04:00`"
             )
         };
-        let (days, hours) = text.trim().split_once(' ').ok_or_else(wrong)?;
-        let (begins, ends) = hours.trim().split_once('-').ok_or_else(wrong)?;
+        let (days, hours) = text.trim().split_once(' ').ok_or_else(invalid)?;
+        let (begins, ends) = hours.trim().split_once('-').ok_or_else(invalid)?;
         let named = |day: &str| match day.to_ascii_lowercase().as_str() {
             DAILY => Some([true; 7]),
             day => {
@@ -86,13 +86,13 @@ impl FromStr for Window {
         };
         let mut all = [false; 7];
         for day in days.split(',') {
-            let these = named(day).ok_or_else(wrong)?;
+            let these = named(day).ok_or_else(invalid)?;
             all = std::array::from_fn(|index| all[index] || these[index]);
         }
         Ok(Self {
             days: all,
-            begins: minute(begins).ok_or_else(wrong)?,
-            ends: minute(ends).ok_or_else(wrong)?,
+            begins: minute(begins).ok_or_else(invalid)?,
+            ends: minute(ends).ok_or_else(invalid)?,
         })
     }
 }
@@ -134,7 +134,7 @@ mod tests {
     const HOUR: u64 = 60 * MINUTE_MS;
 
     #[test]
-    fn days_hours_and_nights() {
+    fn window_handles_days_hours_and_midnight() {
         let inside = |window: &str, day: u64, hour: u64, minute: u64| {
             let window: Window = window.parse().unwrap();
             assert_eq!(window.to_string().parse(), Ok(window.clone()));

@@ -11,7 +11,7 @@ use super::certificate::{Certificate, Predicate, Resource, Statement};
 use crate::base::digest::Digest;
 
 /// The SLSA build type whose `externalParameters` are the source repository and the commit.
-const BUILD: &str = "urn:aegis-updates:build:1";
+const BUILD_TYPE: &str = "urn:aegis-updates:build:1";
 
 /// The SLSA provenance (v1) predicate.
 #[derive(Serialize, Deserialize)]
@@ -83,7 +83,7 @@ pub struct Certified {
 
 /// Why a release does not meet a host's attestation policy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Doubt {
+pub enum AttestationError {
     /// A trusted builder produced a different binary, so one of the two does not match the source.
     #[error(
         "{builder} built a different binary from the same source; investigate the mismatch before running this release"
@@ -104,23 +104,23 @@ pub enum Doubt {
     #[error(
         "the release ID does not match the release's source and binary; the signer must add the release to the repository again"
     )]
-    OtherId,
+    ReleaseIdMismatch,
     #[error("the signed manifest names commit {signed}, but the builders built {built}")]
-    OtherSource { signed: String, built: String },
+    SourceMismatch { signed: String, built: String },
     #[error(
         "this host runs only binaries that are listed in origins.rebuilt; build the release yourself, then run `aegis-updates release verify VERSION --rebuilt FILE` to print the line to add"
     )]
     NotRebuilt,
 }
 
-impl Doubt {
+impl AttestationError {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Disputed { .. } => "builders_disagree",
             Self::Missing { .. } => "builders_missing",
             Self::Unverified => "tee_unverified",
-            Self::OtherId => "other_release_id",
-            Self::OtherSource { .. } => "other_source",
+            Self::ReleaseIdMismatch => "other_release_id",
+            Self::SourceMismatch { .. } => "other_source",
             Self::NotRebuilt => "not_rebuilt",
         }
     }
@@ -140,7 +140,7 @@ impl Build<'_> {
     pub fn statement(&self) -> serde_json::Result<Vec<u8>> {
         let provenance = Provenance {
             build_definition: BuildDefinition {
-                build_type: BUILD.to_owned(),
+                build_type: BUILD_TYPE.to_owned(),
                 external_parameters: json!({ "source": self.source, "commit": self.commit }),
                 resolved_dependencies: vec![Resource {
                     name: None,
@@ -154,25 +154,29 @@ impl Build<'_> {
                 },
             },
         };
-        Statement::of(&self.file, provenance).written()
+        Statement::new(&self.file, provenance).to_payload()
     }
 }
 
 impl Builders {
     /// Checks that enough trusted builders built `file` from the same source. A single trusted
     /// certificate for a different file fails the check.
-    pub fn judge(&self, certificates: &[Certificate], file: &Digest) -> Result<Certified, Doubt> {
+    pub fn verify(
+        &self,
+        certificates: &[Certificate],
+        file: &Digest,
+    ) -> Result<Certified, AttestationError> {
         let (mut keys, mut names) = (BTreeSet::new(), BTreeSet::new());
         let mut by_source: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for certificate in certificates {
-            let Some((key, statement)) = certificate.opened::<Provenance>(&self.keys) else {
+            let Some((key, statement)) = certificate.verify::<Provenance>(&self.keys) else {
                 continue;
             };
-            let is_of_it = statement.is_of(file);
+            let matches_file = statement.has_subject(file);
             let source = statement.predicate.source();
             let builder = statement.predicate.run_details.builder.id;
-            if !is_of_it {
-                return Err(Doubt::Disputed { builder });
+            if !matches_file {
+                return Err(AttestationError::Disputed { builder });
             }
             // Count each key and each builder only once.
             if !keys.contains(key) && names.insert(builder.clone()) {
@@ -189,7 +193,7 @@ impl Builders {
                 builders: found,
             })
         } else {
-            Err(Doubt::Missing { needed, found })
+            Err(AttestationError::Missing { needed, found })
         }
     }
 }

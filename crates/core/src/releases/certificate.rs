@@ -14,7 +14,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::exact::Exact;
+use super::exact::StrictJson;
 use crate::base::digest::Digest;
 
 const PAYLOAD: &str = "application/vnd.in-toto+json";
@@ -66,15 +66,15 @@ pub(super) struct Resource {
 }
 
 /// Returns DSSE's pre-authentication encoding of `payload`, which is what gets signed.
-pub fn encoded(payload: &[u8]) -> Vec<u8> {
+pub fn pre_auth_encoding(payload: &[u8]) -> Vec<u8> {
     let head = format!("DSSEv1 {} {PAYLOAD} {} ", PAYLOAD.len(), payload.len());
     [head.as_bytes(), payload].concat()
 }
 
 /// Decodes base64. DSSE allows both the standard and the URL-safe alphabet.
-fn decoded(text: &str) -> Option<Vec<u8>> {
-    let decoded = STANDARD.decode(text);
-    decoded.or_else(|_| URL_SAFE.decode(text)).ok()
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    let decode_base64 = STANDARD.decode(text);
+    decode_base64.or_else(|_| URL_SAFE.decode(text)).ok()
 }
 
 impl Certificate {
@@ -91,38 +91,39 @@ impl Certificate {
     }
 
     /// Returns whether `file` is a subject of the statement. Does not verify the signature.
-    pub fn is_of(&self, file: &Digest) -> bool {
+    pub fn has_subject(&self, file: &Digest) -> bool {
         #[derive(Deserialize)]
-        struct Any {
+        struct Subjects {
             subject: Vec<Resource>,
         }
-        let payload = decoded(&self.payload).unwrap_or_default();
+        let payload = decode_base64(&self.payload).unwrap_or_default();
         let any = serde_json::from_slice(&payload);
-        any.is_ok_and(|Any { subject }| is_one(&subject, file))
+        any.is_ok_and(|Subjects { subject }| is_match(&subject, file))
     }
 
     /// Returns the signing key and the statement, if one of `keys` signed it.
-    pub(super) fn opened<'a, P: Predicate>(
+    pub(super) fn verify<'a, P: Predicate>(
         &self,
         keys: &'a BTreeSet<Vec<u8>>,
     ) -> Option<(&'a Vec<u8>, Statement<P>)> {
         if self.payload_type != PAYLOAD {
             return None;
         }
-        let payload = decoded(&self.payload)?;
-        let message = encoded(&payload);
+        let payload = decode_base64(&self.payload)?;
+        let message = pre_auth_encoding(&payload);
         let key = keys.iter().find(|key| {
             let mut signatures = self.signatures.iter();
             signatures.any(|signature| {
-                decoded(&signature.sig).is_some_and(|signature| is_by(key, &message, &signature))
+                decode_base64(&signature.sig)
+                    .is_some_and(|signature| verify_signature(key, &message, &signature))
             })
         });
-        Some((key?, Statement::read(&payload)?))
+        Some((key?, Statement::parse(&payload)?))
     }
 }
 
 /// Returns whether `signature` is a valid Ed25519 or ECDSA P-256 signature of `message` by `key`.
-pub fn is_by(key: &[u8], message: &[u8], signature: &[u8]) -> bool {
+pub fn verify_signature(key: &[u8], message: &[u8], signature: &[u8]) -> bool {
     let algorithms: [&'static dyn VerificationAlgorithm; 2] = [&ED25519, &ECDSA_P256_SHA256_ASN1];
     algorithms.into_iter().any(|algorithm| {
         let key = UnparsedPublicKey::new(algorithm, key);
@@ -130,13 +131,13 @@ pub fn is_by(key: &[u8], message: &[u8], signature: &[u8]) -> bool {
     })
 }
 
-fn is_one(subjects: &[Resource], file: &Digest) -> bool {
+fn is_match(subjects: &[Resource], file: &Digest) -> bool {
     let (file, mut subjects) = (file.to_string(), subjects.iter());
     subjects.any(|subject| subject.digest.get("sha256") == Some(&file))
 }
 
 impl<P: Predicate> Statement<P> {
-    pub(super) fn of(file: &Digest, predicate: P) -> Self {
+    pub(super) fn new(file: &Digest, predicate: P) -> Self {
         Self {
             kind: STATEMENT.to_owned(),
             subject: vec![Resource {
@@ -150,20 +151,20 @@ impl<P: Predicate> Statement<P> {
     }
 
     /// Serializes the statement into the payload to sign.
-    pub(super) fn written(&self) -> serde_json::Result<Vec<u8>> {
+    pub(super) fn to_payload(&self) -> serde_json::Result<Vec<u8>> {
         serde_json::to_vec(self)
     }
 
     /// Parses a payload. Returns `None` for another type of statement, or for JSON that other
     /// parsers could read differently.
-    fn read(payload: &[u8]) -> Option<Self> {
-        serde_json::from_slice::<Exact>(payload).ok()?;
+    fn parse(payload: &[u8]) -> Option<Self> {
+        serde_json::from_slice::<StrictJson>(payload).ok()?;
         let statement: Self = serde_json::from_slice(payload).ok()?;
-        let is_one = statement.kind == STATEMENT && statement.predicate_type == P::TYPE;
-        is_one.then_some(statement)
+        let is_match = statement.kind == STATEMENT && statement.predicate_type == P::TYPE;
+        is_match.then_some(statement)
     }
 
-    pub(super) fn is_of(&self, file: &Digest) -> bool {
-        is_one(&self.subject, file)
+    pub(super) fn has_subject(&self, file: &Digest) -> bool {
+        is_match(&self.subject, file)
     }
 }

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use super::builders::{Builders, Certified, Doubt};
+use super::builders::{AttestationError, Builders, Certified};
 use super::enclave;
 use super::manifest::Manifest;
 use crate::base::digest::Digest;
 
 #[derive(Debug, Default)]
-pub struct Demands {
+pub struct AttestationPolicy {
     pub builders: Option<Builders>,
     /// The public keys of the trusted TEE verifiers, in X.509 encoding.
     pub verifiers: BTreeSet<Vec<u8>>,
@@ -18,32 +18,36 @@ pub struct Demands {
     pub rebuilt: Option<BTreeSet<Digest>>,
 }
 
-impl Demands {
+impl AttestationPolicy {
     /// Checks the binary with digest `program` against every requirement, and returns the builders
     /// that certified it.
-    pub fn judge(&self, manifest: &Manifest, program: &Digest) -> Result<BTreeSet<String>, Doubt> {
+    pub fn verify(
+        &self,
+        manifest: &Manifest,
+        program: &Digest,
+    ) -> Result<BTreeSet<String>, AttestationError> {
         let provenance = manifest.provenance.as_ref();
-        if provenance.is_some_and(|said| !said.is_of(&manifest.product, program)) {
-            return Err(Doubt::OtherId);
+        if provenance.is_some_and(|claimed| !claimed.matches(&manifest.product, program)) {
+            return Err(AttestationError::ReleaseIdMismatch);
         }
         let mut certified = Certified::default();
         if let Some(builders) = &self.builders {
-            certified = builders.judge(&manifest.certificates, program)?;
-            if let Some(said) = provenance
+            certified = builders.verify(&manifest.certificates, program)?;
+            if let Some(claimed) = provenance
                 && !certified
                     .commits
                     .split(' ')
-                    .any(|built| built == said.commit)
+                    .any(|built| built == claimed.commit)
             {
-                return Err(Doubt::OtherSource {
-                    signed: said.commit.clone(),
+                return Err(AttestationError::SourceMismatch {
+                    signed: claimed.commit.clone(),
                     built: certified.commits,
                 });
             }
         }
-        enclave::judge(&self.verifiers, &manifest.certificates, program)?;
+        enclave::verify(&self.verifiers, &manifest.certificates, program)?;
         match &self.rebuilt {
-            Some(rebuilt) if !rebuilt.contains(program) => Err(Doubt::NotRebuilt),
+            Some(rebuilt) if !rebuilt.contains(program) => Err(AttestationError::NotRebuilt),
             _ => Ok(certified.builders),
         }
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::builders::Doubt;
+use super::builders::AttestationError;
 use super::certificate::{Certificate, Predicate, Resource, Statement};
 use crate::base::digest::Digest;
 
@@ -35,7 +35,7 @@ impl Predicate for Report {
 
 /// A verifier's claim that it checked the TEE evidence for the build of `file`.
 #[derive(Debug, Clone)]
-pub struct Verified<'a> {
+pub struct TeeAttestation<'a> {
     pub file: Digest,
     /// A URI that identifies the verifier.
     pub verifier: &'a str,
@@ -43,7 +43,7 @@ pub struct Verified<'a> {
     pub evidence: Digest,
 }
 
-impl Verified<'_> {
+impl TeeAttestation<'_> {
     /// Returns the payload that the verifier signs and passes to `Certificate::signed`.
     pub fn statement(&self) -> serde_json::Result<Vec<u8>> {
         let resource = |name, uri, digest| Resource { name, uri, digest };
@@ -55,32 +55,32 @@ impl Verified<'_> {
             }],
             producer: Some(resource(None, Some(self.verifier.to_owned()), [].into())),
         };
-        Statement::of(&self.file, report).written()
+        Statement::new(&self.file, report).to_payload()
     }
 }
 
 /// Checks that one of `verifiers` attests that `file` was built in a TEE and identifies the
 /// evidence. Passes if no verifiers are configured.
-pub fn judge(
+pub fn verify(
     verifiers: &BTreeSet<Vec<u8>>,
     certificates: &[Certificate],
     file: &Digest,
-) -> Result<(), Doubt> {
-    let says_so = |certificate: &Certificate| {
-        let opened = certificate.opened::<Report>(verifiers);
-        opened.is_some_and(|(_, statement)| {
+) -> Result<(), AttestationError> {
+    let attests = |certificate: &Certificate| {
+        let verified = certificate.verify::<Report>(verifiers);
+        verified.is_some_and(|(_, statement)| {
             let mut attributes = statement.predicate.attributes.iter();
-            let shown = |of_it: &Attribute| {
-                let evidence = of_it.evidence.as_ref();
+            let has_evidence = |entry: &Attribute| {
+                let evidence = entry.evidence.as_ref();
                 evidence.is_some_and(|evidence| evidence.digest.contains_key("sha256"))
             };
-            statement.is_of(file)
-                && attributes.any(|of_it| of_it.attribute == ATTRIBUTE && shown(of_it))
+            statement.has_subject(file)
+                && attributes.any(|entry| entry.attribute == ATTRIBUTE && has_evidence(entry))
         })
     };
-    if verifiers.is_empty() || certificates.iter().any(says_so) {
+    if verifiers.is_empty() || certificates.iter().any(attests) {
         Ok(())
     } else {
-        Err(Doubt::Unverified)
+        Err(AttestationError::Unverified)
     }
 }

@@ -10,38 +10,38 @@ use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor}
 const EXACT_MAX: u64 = 1 << 53;
 
 /// Deserializes successfully from any unambiguous JSON, and discards the content.
-pub struct Exact;
+pub struct StrictJson;
 
-impl<'de> Deserialize<'de> for Exact {
+impl<'de> Deserialize<'de> for StrictJson {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(Reading)
+        from.deserialize_any(StrictVisitor)
     }
 }
 
-struct Reading;
+struct StrictVisitor;
 
-impl<'de> Visitor<'de> for Reading {
-    type Value = Exact;
+impl<'de> Visitor<'de> for StrictVisitor {
+    type Value = StrictJson;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JSON with unique keys and exactly representable numbers")
     }
 
-    fn visit_unit<E: Error>(self) -> Result<Exact, E> {
-        Ok(Exact)
+    fn visit_unit<E: Error>(self) -> Result<StrictJson, E> {
+        Ok(StrictJson)
     }
 
-    fn visit_bool<E: Error>(self, _: bool) -> Result<Exact, E> {
-        Ok(Exact)
+    fn visit_bool<E: Error>(self, _: bool) -> Result<StrictJson, E> {
+        Ok(StrictJson)
     }
 
-    fn visit_str<E: Error>(self, _: &str) -> Result<Exact, E> {
-        Ok(Exact)
+    fn visit_str<E: Error>(self, _: &str) -> Result<StrictJson, E> {
+        Ok(StrictJson)
     }
 
-    fn visit_u64<E: Error>(self, number: u64) -> Result<Exact, E> {
+    fn visit_u64<E: Error>(self, number: u64) -> Result<StrictJson, E> {
         if number <= EXACT_MAX {
-            Ok(Exact)
+            Ok(StrictJson)
         } else {
             Err(E::custom(format!(
                 "number {number} is too large to represent exactly"
@@ -49,13 +49,13 @@ impl<'de> Visitor<'de> for Reading {
         }
     }
 
-    fn visit_i64<E: Error>(self, number: i64) -> Result<Exact, E> {
+    fn visit_i64<E: Error>(self, number: i64) -> Result<StrictJson, E> {
         self.visit_u64(number.unsigned_abs())
     }
 
-    fn visit_f64<E: Error>(self, number: f64) -> Result<Exact, E> {
+    fn visit_f64<E: Error>(self, number: f64) -> Result<StrictJson, E> {
         if number.abs() <= EXACT_MAX as f64 {
-            Ok(Exact)
+            Ok(StrictJson)
         } else {
             Err(E::custom(format!(
                 "number {number} is too large to represent exactly"
@@ -63,26 +63,26 @@ impl<'de> Visitor<'de> for Reading {
         }
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut all: A) -> Result<Exact, A::Error> {
-        while all.next_element::<Exact>()?.is_some() {}
-        Ok(Exact)
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<StrictJson, A::Error> {
+        while items.next_element::<StrictJson>()?.is_some() {}
+        Ok(StrictJson)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut all: A) -> Result<Exact, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut items: A) -> Result<StrictJson, A::Error> {
         let mut keys = BTreeSet::new();
-        while let Some(key) = all.next_key::<String>()? {
-            all.next_value::<Exact>()?;
-            if let Some(twice) = keys.replace(key) {
-                return Err(A::Error::custom(format!("duplicate key `{twice}`")));
+        while let Some(key) = items.next_key::<String>()? {
+            items.next_value::<StrictJson>()?;
+            if let Some(duplicate) = keys.replace(key) {
+                return Err(A::Error::custom(format!("duplicate key `{duplicate}`")));
             }
         }
-        Ok(Exact)
+        Ok(StrictJson)
     }
 }
 
 #[test]
-fn what_two_readers_would_read_differently_is_refused() {
-    let reads = |text: &str| serde_json::from_str::<Exact>(text).map(drop);
+fn ambiguous_json_is_rejected() {
+    let reads = |text: &str| serde_json::from_str::<StrictJson>(text).map(drop);
     let plain = r#"{"a": [1, -2.5, null, true, {"a": "a", "b": 9007199254740992}]}"#;
     assert!(reads(plain).is_ok());
     for bad in [

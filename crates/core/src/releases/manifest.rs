@@ -13,7 +13,7 @@ use super::provenance::Provenance;
 use crate::base::digest::Digest;
 
 /// The fields that this build understands.
-const KNOWN: [&str; 16] = [
+const KNOWN_FIELDS: [&str; 16] = [
     "product",
     "version",
     "platform",
@@ -83,26 +83,30 @@ pub struct Manifest {
 impl Manifest {
     /// Merges in the previous manifest when a release is signed again, so that warnings such as
     /// `irreversible` or `revoked` are not lost by omission.
-    pub fn beside(self, before: &Self) -> Self {
+    pub fn merge_previous(self, previous: &Self) -> Self {
         let mut critical = self.critical;
-        let known = before.critical.iter().filter(|name| *name != "program");
+        let known = previous.critical.iter().filter(|name| *name != "program");
         critical.extend(known.cloned());
         critical.sort();
         critical.dedup();
         let certificates = if self.certificates.is_empty() {
-            before.certificates.clone()
+            previous.certificates.clone()
         } else {
             self.certificates
         };
         Self {
-            provenance: self.provenance.or_else(|| before.provenance.clone()),
-            notes: self.notes.or_else(|| before.notes.clone()),
-            upgrades_from: self.upgrades_from.or_else(|| before.upgrades_from.clone()),
-            back_up_data: self.back_up_data || before.back_up_data,
-            hard_fork: self.hard_fork || before.hard_fork,
-            irreversible: self.irreversible || before.irreversible,
-            revoked: self.revoked.or_else(|| before.revoked.clone()),
-            superseded_by: self.superseded_by.or_else(|| before.superseded_by.clone()),
+            provenance: self.provenance.or_else(|| previous.provenance.clone()),
+            notes: self.notes.or_else(|| previous.notes.clone()),
+            upgrades_from: self
+                .upgrades_from
+                .or_else(|| previous.upgrades_from.clone()),
+            back_up_data: self.back_up_data || previous.back_up_data,
+            hard_fork: self.hard_fork || previous.hard_fork,
+            irreversible: self.irreversible || previous.irreversible,
+            revoked: self.revoked.or_else(|| previous.revoked.clone()),
+            superseded_by: self
+                .superseded_by
+                .or_else(|| previous.superseded_by.clone()),
             certificates,
             critical,
             ..self
@@ -113,7 +117,7 @@ impl Manifest {
     /// critical.
     pub fn read(custom: Value) -> Result<Self, String> {
         let manifest: Self = serde_json::from_value(custom).map_err(|error| error.to_string())?;
-        let unknown = |name: &&String| !KNOWN.contains(&name.as_str());
+        let unknown = |name: &&String| !KNOWN_FIELDS.contains(&name.as_str());
         match manifest.critical.iter().find(unknown) {
             Some(name) => Err(format!(
                 "the manifest has a critical field `{name}` that this version of aegis-updates does not support; upgrade aegis-updates first"
@@ -130,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_known_is_passed_over_unless_it_is_critical() {
+    fn unknown_fields_are_ignored_unless_critical() {
         let custom = |critical: Value| {
             json!({
                 "product": "aegis-server", "version": "0.3.0", "platform": "x86_64-linux",
@@ -139,8 +143,8 @@ mod tests {
         };
         let manifest = Manifest::read(custom(json!(["version"]))).unwrap();
         assert_eq!(manifest.version, Version::new(0, 3, 0));
-        let refused = Manifest::read(custom(json!(["needs"]))).unwrap_err();
-        assert!(refused.contains("`needs`"), "{refused}");
+        let error = Manifest::read(custom(json!(["needs"]))).unwrap_err();
+        assert!(error.contains("`needs`"), "{error}");
         for bad in [
             json!(null),
             json!({}),

@@ -30,10 +30,10 @@ impl Provenance {
         source: String,
         commit: String,
         inputs: BTreeMap<String, Digest>,
-        program: &Digest,
+        binary: &Digest,
     ) -> Self {
-        let whole = json!([product, source, commit, inputs, program]);
-        let id = Digest::of(whole.to_string().as_bytes());
+        let id_input = json!([product, source, commit, inputs, binary]);
+        let id = Digest::of(id_input.to_string().as_bytes());
         Self {
             id,
             source,
@@ -43,13 +43,13 @@ impl Provenance {
     }
 
     /// Returns whether `id` is the correct release ID for this product and binary.
-    pub fn is_of(&self, product: &str, program: &Digest) -> bool {
+    pub fn matches(&self, product: &str, binary: &Digest) -> bool {
         let Self {
             id,
             source,
             commit,
             inputs,
         } = self.clone();
-        Self::new(product, source, commit, inputs, program).id == id
+        Self::new(product, source, commit, inputs, binary).id == id
     }
 }

@@ -80,7 +80,7 @@ impl Repository {
     /// Returns the releases that this cluster may roll automatically, newest first.
     pub fn offers(&self) -> impl Iterator<Item = &Release> {
         self.metadata.offers.iter().filter(|release| {
-            let cohort = self.advice(release).and_then(|of_it| of_it.cohort.as_ref());
+            let cohort = self.advice(release).and_then(|entry| entry.cohort.as_ref());
             cohort.is_none_or(|cohort| self.cohorts.contains(cohort))
         })
     }
@@ -96,7 +96,7 @@ impl Versions {
     /// A newer root resets the other versions, because an attacker with the replaced keys may have
     /// raised them to the maximum (TUF 1.0, section 5.3.11). Each host still compares the versions
     /// of roles whose keys are unchanged.
-    pub const fn follows(&self, known: &Self) -> bool {
+    pub const fn may_replace(&self, known: &Self) -> bool {
         let same_root = self.root == known.root
             && self.timestamp >= known.timestamp
             && self.snapshot >= known.snapshot
@@ -111,7 +111,7 @@ impl Metadata {
         let files = self.files.iter();
         let files: usize = files.map(|(name, text)| name.len() + text.len()).sum();
         let revoked = self.revoked.values();
-        let revoked = revoked.map(|of_it| 32 + of_it.version.len() + of_it.reason.len());
+        let revoked = revoked.map(|entry| 32 + entry.version.len() + entry.reason.len());
         files + revoked.sum::<usize>()
     }
 }

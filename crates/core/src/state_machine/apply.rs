@@ -26,11 +26,11 @@
 //! A fact is an audit event for the journal. A `Refusal` is the rejection of a command.
 
 use super::commands::access::replace_admin;
-use super::commands::{Apply, Class, Command, Who};
-use super::edges::move_plan;
-use super::quorum_loss::judge_gap;
+use super::commands::{Apply, Class, Command, Proposer};
+use super::edges::transition_plan;
+use super::quorum_loss::check_commit_gap;
 use super::refusal::Refusal;
-use super::requests::{self, Known};
+use super::requests::{self, KeyLookup};
 use super::settle::settle;
 use super::snapshots;
 use super::state::{Reply, State, Term};
@@ -40,7 +40,7 @@ use crate::base::ids::{MemberId, NodeName};
 use crate::base::limits::{REASON_LENGTH_MAX, RUN_STEP_MAX};
 use crate::journal::fact::Fact;
 use crate::journal::record::Record;
-use crate::plans::progress::WrongEdge;
+use crate::plans::progress::InvalidNodeTransition;
 
 /// The result of applying one entry, and the journal records that it produced.
 #[derive(Debug, Clone, PartialEq)]
@@ -75,7 +75,7 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
     } = submission;
     // Read this before the entry changes anything: it shows whether ticks were due every second
     // during the gap.
-    let awaited = state.waits_for_run();
+    let ticks_due = state.has_pending_deadline();
     state.head.clock.run_ms += (*elapsed_ms)
         .min(run_ms.unwrap_or(RUN_STEP_MAX.0))
         .min(RUN_STEP_MAX.0);
@@ -87,42 +87,42 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         reason: reason.as_deref(),
         facts: Vec::new(),
     };
-    let mut kept = None;
+    let mut key_to_store = None;
     if let Some(request) = request {
         match requests::look_up(state, actor, request, command.class()) {
-            Known::Answered(result) => {
+            KeyLookup::Resolved(result) => {
                 let facts = Vec::new();
                 return Outcome { result, facts };
             }
-            Known::New { keep } => kept = keep.then_some(request),
+            KeyLookup::New { keep } => key_to_store = keep.then_some(request),
         }
     }
-    let silence = if awaited && state.head.term.opened {
+    let gap_check = if ticks_due && state.head.term.opened {
         // Ticks were due, but the leader had applied nothing for `elapsed_ms` when it created this
         // entry. It may have been frozen with the other members, and could lose its term before its
         // next tick reports the outage.
         let what = state.stored_text().leader_stalled();
-        judge_gap(state, &mut context, *elapsed_ms, &what)
+        check_commit_gap(state, &mut context, *elapsed_ms, &what)
     } else {
         Ok(())
     };
-    let result = silence
+    let result = gap_check
         .and_then(|()| check_token(state, actor))
         .and_then(|()| admit(state, reason.as_deref(), command))
         .and_then(|()| command.apply(state, &mut context));
-    let host = match command.who() {
-        Who::Host(node) => Some(node),
+    let host = match command.proposer() {
+        Proposer::Host(node) => Some(node),
         _ => None,
     };
     match &result {
         Ok(_) => settle(state, &mut context, host),
-        Err(Refusal::Internal { detail }) => alarm(state, &mut context, detail),
+        Err(Refusal::Internal { detail }) => raise_alarm(state, &mut context, detail),
         Err(_) => {}
     }
-    if let (Ok(reply), Some(request)) = (&result, kept) {
+    if let (Ok(reply), Some(request)) = (&result, key_to_store) {
         requests::keep(state, actor, request, reply);
     }
-    let facts = record(state, context, host);
+    let facts = append_to_journal(state, context, host);
     Outcome { result, facts }
 }
 
@@ -165,7 +165,7 @@ pub fn apply_membership(
             members: members.to_vec(),
         });
     }
-    record(state, context, None)
+    append_to_journal(state, context, None)
 }
 
 /// Records the applied index, and resets the per-term state if the entry belongs to a new term.
@@ -227,7 +227,7 @@ fn admit(state: &State, reason: Option<&str>, command: &Command) -> Result<(), R
 ///
 /// The member keeps running. All members reach the same inconsistency, so exiting would stop every
 /// daemon at once.
-fn alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
+fn raise_alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
     context.facts.clear();
     context.facts.push(Fact::Alarm {
         detail: detail.to_owned(),
@@ -235,7 +235,7 @@ fn alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
     let text = state.stored_text();
     for id in state.live_plan_ids() {
         // This fails only for a plan that is already paused.
-        let _ = move_plan(state, context, id, |plan| {
+        let _ = transition_plan(state, context, id, |plan| {
             plan.pause(false)?;
             plan.detail = Some(text.alarm(detail));
             Ok(())
@@ -244,14 +244,18 @@ fn alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
 }
 
 /// Turns the entry's facts into journal records, and links each one into the hash chain.
-fn record(state: &mut State, context: Context<'_>, host: Option<&NodeName>) -> Vec<Record> {
+fn append_to_journal(
+    state: &mut State,
+    context: Context<'_>,
+    host: Option<&NodeName>,
+) -> Vec<Record> {
     if context.facts.is_empty() {
         return Vec::new();
     }
     let mut records = Vec::with_capacity(context.facts.len());
-    let actor = state.name_at(context.actor, host);
+    let actor = state.name_with_hint(context.actor, host);
     for (ordinal, fact) in (0u32..).zip(context.facts) {
-        let mut record = Record {
+        let mut append_to_journal = Record {
             index: context.position.index,
             ordinal,
             term: context.position.term,
@@ -263,19 +267,19 @@ fn record(state: &mut State, context: Context<'_>, host: Option<&NodeName>) -> V
             chain: state.head.journal.chain,
             stored_fact: None,
         };
-        record.chain = record.link(&state.head.journal.chain);
-        state.head.journal.chain = record.chain;
+        append_to_journal.chain = append_to_journal.chain_hash(&state.head.journal.chain);
+        state.head.journal.chain = append_to_journal.chain;
         state.head.journal.count += 1;
-        state.head.journal.last_index = record.index;
-        records.push(record);
+        state.head.journal.last_index = append_to_journal.index;
+        records.push(append_to_journal);
     }
     records
 }
 
-impl From<WrongEdge> for Refusal {
+impl From<InvalidNodeTransition> for Refusal {
     /// A command must check a node's status before it changes it, so an invalid transition is a
     /// bug.
-    fn from(edge: WrongEdge) -> Self {
+    fn from(edge: InvalidNodeTransition) -> Self {
         Self::Internal {
             detail: format!("node is {}, event {}", edge.from, edge.event),
         }

@@ -22,15 +22,15 @@ pub fn needed(state: &State) -> usize {
 }
 
 /// Returns whether the cluster settings or any scope require approvals.
-pub fn are_asked_for(state: &State) -> bool {
+pub fn are_required(state: &State) -> bool {
     let mut scopes = state.scopes.values();
     needed(state) > 0 || scopes.any(|scope| !scope.approvers.is_empty())
 }
 
 /// Returns the token IDs of the approvers of every scope that contains one of the plan's nodes.
-pub fn participants(state: &State, plan: &Plan) -> BTreeSet<String> {
+pub fn scope_approvers(state: &State, plan: &Plan) -> BTreeSet<String> {
     let is_touched = |scope: &&Scope| {
-        let names = plan.asked_nodes.as_ref();
+        let names = plan.requested_nodes.as_ref();
         names.is_none_or(|names| !names.is_disjoint(&scope.nodes))
     };
     let touched = state.scopes.values().filter(is_touched);
@@ -43,53 +43,55 @@ pub fn missing(state: &State, plan: &Plan) -> Vec<String> {
     if !plan.is_update() {
         return Vec::new();
     }
-    let given: BTreeSet<&String> = given(state, plan).map(|approval| &approval.by).collect();
-    let made_it = |id: &String| plan.creator == format!("token {id}");
-    let mut all: Vec<String> = participants(state, plan).into_iter().collect();
-    all.retain(|id| !given.contains(id) && !made_it(id));
+    let valid: BTreeSet<&String> = valid(state, plan).map(|approval| &approval.by).collect();
+    let is_creator = |id: &String| plan.creator == format!("token {id}");
+    let mut all: Vec<String> = scope_approvers(state, plan).into_iter().collect();
+    all.retain(|id| !valid.contains(id) && !is_creator(id));
     all
 }
 
 /// Returns the total number of approvals that the plan needs. A plan that is not an update needs
 /// none.
-pub fn needed_for(state: &State, plan: &Plan) -> usize {
+pub fn required_for(state: &State, plan: &Plan) -> usize {
     if !plan.is_update() {
         return 0;
     }
-    let given = given(state, plan).count();
-    needed(state).max(given + missing(state, plan).len())
+    let valid = valid(state, plan).count();
+    needed(state).max(valid + missing(state, plan).len())
 }
 
 /// If approvals are required, checks that a plan's creator authenticated with a token.
 ///
 /// Otherwise an approver could create a plan from a host without a token, and then approve their
 /// own plan.
-pub fn check_maker(state: &State, maker: &Principal) -> Result<(), Refusal> {
-    match maker {
+pub fn check_creator(state: &State, creator: &Principal) -> Result<(), Refusal> {
+    match creator {
         Principal::Token { .. } => Ok(()),
-        _ if !are_asked_for(state) => Ok(()),
+        _ if !are_required(state) => Ok(()),
         _ => Err(Refusal::MakerUnknown),
     }
 }
 
 /// Counts the approvers who have a valid token. Tokens that share a key count as one approver.
-pub fn approvers(state: &State) -> usize {
+pub fn count_approvers(state: &State) -> usize {
     let now = state.head.clock.wall_ms;
-    let good = state.tokens.values().filter(|token| token.is_valid_at(now));
-    let keys: BTreeSet<_> = good.filter_map(|token| token.key.as_ref()).collect();
+    let valid_tokens = state.tokens.values().filter(|token| token.is_valid_at(now));
+    let keys: BTreeSet<_> = valid_tokens
+        .filter_map(|token| token.key.as_ref())
+        .collect();
     keys.len()
 }
 
 /// Returns the approvals that still count. Each is for the current revision, has not expired, and
 /// comes from a token that is still valid and has the same key.
-pub fn given<'a>(state: &'a State, plan: &'a Plan) -> impl Iterator<Item = &'a Approval> {
+pub fn valid<'a>(state: &'a State, plan: &'a Plan) -> impl Iterator<Item = &'a Approval> {
     let now = state.head.clock.wall_ms;
     plan.approvals.iter().filter(move |approval| {
         let token = state.tokens.get(&approval.by);
-        let is_theirs = token.is_some_and(|token| {
+        let has_valid_token = token.is_some_and(|token| {
             token.is_valid_at(now) && token.key.as_ref() == Some(&approval.key)
         });
-        is_theirs
+        has_valid_token
             && approval.revision == plan.revision
             && now < approval.wall_ms.saturating_add(APPROVAL_TTL.0)
     })
@@ -98,8 +100,8 @@ pub fn given<'a>(state: &'a State, plan: &'a Plan) -> impl Iterator<Item = &'a A
 /// Returns an error unless the plan has enough valid approvals, including those of all its scope
 /// approvers.
 pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
-    let (needed, missing) = (needed_for(state, plan), missing(state, plan));
-    let by = given(state, plan);
+    let (needed, missing) = (required_for(state, plan), missing(state, plan));
+    let by = valid(state, plan);
     let by: Vec<String> = by.map(|approval| approval.by.clone()).collect();
     if by.len() >= needed && missing.is_empty() {
         Ok(())

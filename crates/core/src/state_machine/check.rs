@@ -42,50 +42,50 @@ impl fmt::Display for Violation {
 
 /// Returns every violation in the state.
 pub fn check(state: &State) -> Vec<Violation> {
-    let mut found = Vec::new();
-    live(state, &mut found);
+    let mut violations = Vec::new();
+    live(state, &mut violations);
     for node in state.nodes.values() {
         let name = || node.name.clone();
         if let Some(intent) = &node.intent {
             if intent.generation != node.generation {
-                found.push(Violation::GenerationApart { node: name() });
+                violations.push(Violation::GenerationApart { node: name() });
             }
-            if intent.goal.disrupts() && node.answered.is_none() && node.slot.is_none() {
-                found.push(Violation::GrantWithoutSlot { node: name() });
+            if intent.goal.disrupts() && node.result.is_none() && node.slot.is_none() {
+                violations.push(Violation::GrantWithoutSlot { node: name() });
             }
         }
         if node
-            .open
+            .open_permits
             .iter()
             .any(|begin| begin.generation > node.generation)
         {
-            found.push(Violation::PermitFromNowhere { node: name() });
+            violations.push(Violation::PermitFromNowhere { node: name() });
         }
     }
     for plan in state.plans.values() {
-        let looked_at = || state.plans.open().any(|open| open.id == plan.id);
-        if !plan.status.is_final() && !looked_at() {
-            found.push(Violation::PlanOverlooked { plan: plan.id });
+        let is_indexed = || state.plans.open().any(|open| open.id == plan.id);
+        if !plan.status.is_final() && !is_indexed() {
+            violations.push(Violation::PlanOverlooked { plan: plan.id });
         }
         let completed = plan.status == Status::Completed;
         for (node, progress) in &plan.nodes {
             let (plan, node) = (plan.id, node.clone());
             if completed && progress.status != progress::Status::Updated {
-                found.push(Violation::CompletedMixed { plan, node });
+                violations.push(Violation::CompletedMixed { plan, node });
             }
         }
     }
-    found
+    violations
 }
 
-fn live(state: &State, found: &mut Vec<Violation>) {
-    let live = || state.plans.values().filter(|plan| plan.status.is_live());
+fn live(state: &State, violations: &mut Vec<Violation>) {
+    let live = || state.plans.values().filter(|plan| plan.status.is_active());
     for second in live() {
         let earlier = live().filter(|first| first.id < second.id);
         for first in earlier {
             let mut names = second.nodes.keys();
             if let Some(node) = names.find(|name| first.nodes.contains_key(name)) {
-                found.push(Violation::PlansMeet {
+                violations.push(Violation::PlansMeet {
                     first: first.id,
                     second: second.id,
                     node: node.clone(),
@@ -97,16 +97,16 @@ fn live(state: &State, found: &mut Vec<Violation>) {
     // already held.
     let widest = live().max_by_key(|plan| plan.strategy.max_unavailable);
     let Some(plan) = widest else { return };
-    let served =
+    let was_healthy =
         |node: &&crate::fleet::node::Node| node.slot.as_ref().is_some_and(|slot| slot.was_healthy);
     let (held, allowed) = (
-        state.nodes.values().filter(served).count(),
+        state.nodes.values().filter(was_healthy).count(),
         plan.strategy.max_unavailable as usize,
     );
     if held > allowed {
-        found.push(Violation::OverBudget { held, allowed });
+        violations.push(Violation::OverBudget { held, allowed });
     }
-    let back = |status: &Status| {
+    let is_rolling_back = |status: &Status| {
         matches!(
             status,
             Status::RollingBack
@@ -116,6 +116,7 @@ fn live(state: &State, found: &mut Vec<Violation>) {
                 }
         )
     };
-    let unturned = live().filter(|plan| back(&plan.status) && plan.turn.is_none());
-    found.extend(unturned.map(|plan| Violation::PausedBackWithoutTurn { plan: plan.id }));
+    let without_cause =
+        live().filter(|plan| is_rolling_back(&plan.status) && plan.rollback.is_none());
+    violations.extend(without_cause.map(|plan| Violation::PausedBackWithoutTurn { plan: plan.id }));
 }

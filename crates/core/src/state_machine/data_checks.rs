@@ -1,7 +1,7 @@
 //! The replicated side of the data checks: which policy a host applies, and what it reports.
 
 use super::apply::Context;
-use super::edges::move_plan;
+use super::edges::transition_plan;
 use super::refusal::Refusal;
 use super::state::State;
 use crate::base::ids::{NodeName, PlanId};
@@ -19,8 +19,8 @@ pub fn policy(plan: &Plan, node: &NodeName, is_rolled_back: bool) -> Option<Data
     let policy = plan
         .data
         .as_ref()
-        .filter(|_| plan.restores(node).is_none())?;
-    Some(match (is_rolled_back, plan.back_by_hand) {
+        .filter(|_| plan.backup_to_restore(node).is_none())?;
+    Some(match (is_rolled_back, plan.is_manual_rollback) {
         (false, _) => policy.clone(),
         // A loss that was accepted for the roll is not accepted for its rollback.
         (true, true) => plan.rollback_data.clone().unwrap_or_default(),
@@ -48,10 +48,10 @@ pub fn record(
         let excess = progress.data_notes.len().saturating_sub(NOTES_MAX);
         progress.data_notes.drain(..excess);
     }
-    if !(pause && plan.goes_forward() && plan.can_turn()) {
+    if !(pause && plan.is_advancing() && plan.can_roll_back()) {
         return Ok(());
     }
-    move_plan(state, context, id, |plan| {
+    transition_plan(state, context, id, |plan| {
         plan.pause(false)?;
         plan.detail = Some(format!(
             "{node} is missing replicated writes, because its write store was full"

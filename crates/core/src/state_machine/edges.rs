@@ -9,11 +9,11 @@ use super::refusal::Refusal;
 use super::state::{Reply, State};
 use crate::base::failure::Class;
 use crate::base::ids::{Generation, NodeName, PlanId};
-use crate::base::text::few;
+use crate::base::text::format_names;
 use crate::journal::fact::Fact;
 use crate::plans::plan;
-use crate::plans::plan::{Plan, Scope, Turn, WrongStatus};
-use crate::plans::progress::{Progress, Status, WrongEdge};
+use crate::plans::plan::{InvalidPlanTransition, Plan, RollbackCause, Scope};
+use crate::plans::progress::{InvalidNodeTransition, Progress, Status};
 use crate::plans::spec::Kind;
 
 /// Returns a node's progress within a plan.
@@ -30,12 +30,12 @@ pub fn progress<'a>(
 }
 
 /// Applies a transition to a node's status, and records a journal fact if the status changed.
-pub fn move_node(
+pub fn transition_node(
     state: &mut State,
     context: &mut Context<'_>,
     plan: PlanId,
     node: &NodeName,
-    edge: impl FnOnce(&Status) -> Result<Status, WrongEdge>,
+    transition: impl FnOnce(&Status) -> Result<Status, InvalidNodeTransition>,
 ) -> Result<(), Refusal> {
     let run_ms = state.run_ms();
     let plan = state.plan_mut(plan)?;
@@ -45,7 +45,7 @@ pub fn move_node(
             node: node.clone(),
         });
     };
-    let to = edge(&progress.status)?;
+    let to = transition(&progress.status)?;
     let from = progress.status.clone();
     if progress.enter(to.clone(), run_ms) {
         plan.progressed_run_ms = run_ms;
@@ -53,7 +53,7 @@ pub fn move_node(
     if to == from {
         return Ok(());
     }
-    plan.count_away(node, run_ms);
+    plan.track_rotation(node, run_ms);
     let (class, detail) = match &to {
         Status::Failed { class, detail } | Status::NeedsOperator { class, detail } => {
             (Some(*class), Some(detail.clone()))
@@ -73,24 +73,24 @@ pub fn move_node(
 }
 
 /// Applies a transition to a plan, and records a journal fact if its status changed.
-pub fn move_plan(
+pub fn transition_plan(
     state: &mut State,
     context: &mut Context<'_>,
     plan: PlanId,
-    edge: impl FnOnce(&mut Plan) -> Result<(), WrongStatus>,
+    transition: impl FnOnce(&mut Plan) -> Result<(), InvalidPlanTransition>,
 ) -> Result<(), Refusal> {
     let clock = state.head.clock;
     let plan = state.plan_mut(plan)?;
-    let (from, had_turned) = (plan.status.clone(), plan.turn.is_some());
-    edge(plan).map_err(|wrong| Refusal::WrongStatus {
+    let (from, was_rolling_back) = (plan.status.clone(), plan.rollback.is_some());
+    transition(plan).map_err(|wrong_status| Refusal::WrongStatus {
         plan: plan.id,
-        status: wrong.status,
-        event: wrong.event,
+        status: wrong_status.status,
+        event: wrong_status.event,
     })?;
     plan.progressed_run_ms = clock.run_ms;
     if plan.status.is_final() {
         plan.ended_wall_ms = Some(clock.wall_ms);
-        plan.end_count(clock.run_ms);
+        plan.finalize_cost(clock.run_ms);
     }
     if plan.status != from {
         let (from, to) = (from.name().to_owned(), plan.status.name().to_owned());
@@ -101,8 +101,8 @@ pub fn move_plan(
             detail: plan.detail.clone(),
         });
     }
-    if let Some(turn) = plan.turn.as_ref().filter(|_| !had_turned) {
-        let class = turn.class.code().to_owned();
+    if let Some(cause) = plan.rollback.as_ref().filter(|_| !was_rolling_back) {
+        let class = cause.class.code().to_owned();
         *state.head.turned.entry(class).or_default() += 1;
     }
     Ok(())
@@ -112,29 +112,29 @@ pub fn move_plan(
 ///
 /// Pauses the plan instead if it is past its point of no return, where the old binary may be unable
 /// to read the data (I21), or if the rollback would discard client writes (I18).
-pub fn turn_by_itself(
+pub fn begin_automatic_rollback(
     state: &mut State,
     context: &mut Context<'_>,
     id: PlanId,
-    turn: Turn,
+    cause: RollbackCause,
     why: String,
 ) -> Result<(), Refusal> {
-    let written = state.plan(id)?.written_since(&turn.scope);
+    let written = state.plan(id)?.nodes_losing_writes(&cause.scope);
     let written: Vec<&str> = written.into_iter().map(NodeName::as_str).collect();
-    let written = few(&written);
+    let written = format_names(&written);
     let text = state.stored_text();
-    move_plan(state, context, id, |plan| {
+    transition_plan(state, context, id, |plan| {
         if plan.past_no_return {
-            plan.pause(turn.class == Class::QuorumLost)?;
+            plan.pause(cause.class == Class::QuorumLost)?;
             plan.detail = Some(text.irreversible(why));
             return Ok(());
         }
         if written.is_empty() {
-            plan.turn(turn)?;
+            plan.rollback(cause)?;
             plan.detail = Some(why);
             return Ok(());
         }
-        plan.pause(turn.class == Class::QuorumLost)?;
+        plan.pause(cause.class == Class::QuorumLost)?;
         plan.detail = Some(text.rollback_loses_writes(why, written));
         Ok(())
     })
@@ -142,7 +142,7 @@ pub fn turn_by_itself(
 
 /// Starts a rollback of all nodes of an active plan, at an operator's request. If a node has
 /// failed, that failure is recorded as the cause.
-pub fn turn_by_hand(
+pub fn begin_manual_rollback(
     state: &mut State,
     context: &mut Context<'_>,
     id: PlanId,
@@ -153,23 +153,23 @@ pub fn turn_by_hand(
         Status::Failed { class, detail } => Some((*class, format!("{name} failed: {detail}"))),
         _ => None,
     });
-    let by_hand = || (Class::ManualRollbackRequested, None);
-    let (class, failure) = failed.map_or_else(by_hand, |(class, why)| (class, Some(why)));
-    let turn = Turn {
+    let manual = || (Class::ManualRollbackRequested, None);
+    let (class, failure) = failed.map_or_else(manual, |(class, why)| (class, Some(why)));
+    let cause = RollbackCause {
         scope: Scope::All,
         class,
         since_run_ms: state.run_ms(),
     };
     let why = failure.or_else(|| context.reason.map(str::to_owned));
-    move_plan(state, context, id, |plan| {
-        plan.turn(turn)?;
-        (plan.detail, plan.back_by_hand) = (why, true);
+    transition_plan(state, context, id, |plan| {
+        plan.rollback(cause)?;
+        (plan.detail, plan.is_manual_rollback) = (why, true);
         Ok(())
     })
 }
 
 /// Marks a node as `Failed`, or as `NeedsOperator` if it was being rolled back.
-pub fn fail(
+pub fn mark_failed(
     state: &mut State,
     context: &mut Context<'_>,
     plan: PlanId,
@@ -183,11 +183,11 @@ pub fn fail(
         Status::RollingBack { .. }
     );
     if rolling_back || kind == Kind::Rollback {
-        move_node(state, context, plan, node, |status| {
+        transition_node(state, context, plan, node, |status| {
             status.need_operator(class, detail.to_owned())
         })
     } else {
-        move_node(state, context, plan, node, |status| {
+        transition_node(state, context, plan, node, |status| {
             status.fail(class, detail.to_owned())
         })
     }
@@ -195,7 +195,7 @@ pub fn fail(
 
 /// Increments the plan's revision after an operator changed it. This invalidates the grants that
 /// the leader decided before the change.
-pub fn operator_changed(state: &mut State, id: PlanId) -> Result<Reply, Refusal> {
+pub fn bump_revision(state: &mut State, id: PlanId) -> Result<Reply, Refusal> {
     let plan = state.plan_mut(id)?;
     plan.revision += 1;
     Ok(Reply::Plan {
@@ -206,7 +206,7 @@ pub fn operator_changed(state: &mut State, id: PlanId) -> Result<Reply, Refusal>
 
 /// Rejects a leader's decision as stale unless the plan is still active and the node is still at
 /// generation `after`.
-pub fn still_so(
+pub fn check_not_stale(
     state: &State,
     plan: PlanId,
     name: &NodeName,
@@ -214,7 +214,7 @@ pub fn still_so(
 ) -> Result<(), Refusal> {
     let found = state.plan(plan)?;
     let node = state.node(name)?;
-    if !found.status.is_live() {
+    if !found.status.is_active() {
         return Err(stale(format!("plan {plan} is {}", found.status)));
     }
     if node.generation != after {
@@ -230,7 +230,7 @@ pub fn stale(detail: String) -> Refusal {
     Refusal::StaleDecision { detail }
 }
 
-pub fn wrong(plan: PlanId, status: &plan::Status, event: &str) -> Refusal {
+pub fn wrong_status(plan: PlanId, status: &plan::Status, event: &str) -> Refusal {
     Refusal::WrongStatus {
         plan,
         status: status.name().to_owned(),
@@ -238,7 +238,7 @@ pub fn wrong(plan: PlanId, status: &plan::Status, event: &str) -> Refusal {
     }
 }
 
-pub fn wrong_node(node: &NodeName, status: &Status, event: &str) -> Refusal {
+pub fn wrong_node_status(node: &NodeName, status: &Status, event: &str) -> Refusal {
     Refusal::WrongNodeStatus {
         node: node.clone(),
         status: status.name().to_owned(),

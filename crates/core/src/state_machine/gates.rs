@@ -12,8 +12,8 @@ use super::held;
 use super::preconditions::snapshot_gate;
 use super::state::State;
 use crate::base::ids::{MemberId, NodeName};
-use crate::base::shared::in_order;
-use crate::base::text::few;
+use crate::base::shared::sorted_lookup;
+use crate::base::text::format_names;
 use crate::fleet::node::Node;
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::{Canary, Plan};
@@ -23,14 +23,14 @@ use crate::plans::strategy::Order;
 
 /// The health of each database when the leader decided. The grant records it, because no other
 /// member has the samples.
-pub struct Seen<'a>(Vec<(&'a NodeName, bool)>);
+pub struct ObservedHealth<'a>(Vec<(&'a NodeName, bool)>);
 
-impl<'a> Seen<'a> {
+impl<'a> ObservedHealth<'a> {
     /// Takes the health of each node that has a recent sample.
-    pub fn new(heard: impl IntoIterator<Item = (&'a NodeName, bool)>) -> Self {
-        let mut heard: Vec<_> = heard.into_iter().collect();
-        heard.sort_by_key(|(name, _)| *name);
-        Self(heard)
+    pub fn new(samples: impl IntoIterator<Item = (&'a NodeName, bool)>) -> Self {
+        let mut samples: Vec<_> = samples.into_iter().collect();
+        samples.sort_by_key(|(name, _)| *name);
+        Self(samples)
     }
 
     /// Returns `None` if the node has no recent sample.
@@ -41,27 +41,32 @@ impl<'a> Seen<'a> {
 
     /// Returns a faster form of `healthy` for callers that visit nodes in name order.
     fn in_order(&self) -> impl FnMut(&NodeName) -> Option<bool> {
-        in_order(self.0.iter().copied())
+        sorted_lookup(self.0.iter().copied())
     }
 
-    pub fn is_sick(&self, node: &NodeName) -> bool {
+    pub fn is_unhealthy(&self, node: &NodeName) -> bool {
         self.healthy(node) == Some(false)
     }
 }
 
 /// Returns every check that blocks the update of this node, except those that an operator has
 /// overridden.
-pub fn for_update(state: &State, seen: &Seen<'_>, plan: &Plan, node: &Node) -> Vec<BlockedGate> {
+pub fn for_update(
+    state: &State,
+    observed: &ObservedHealth<'_>,
+    plan: &Plan,
+    node: &Node,
+) -> Vec<BlockedGate> {
     let gates = [
         slot(state, plan, node).and_then(|()| canaries(plan, node)),
-        databases(state, seen, plan, node),
-        outsiders(state, seen, plan, node),
-        previous_wave(state, seen, plan, node),
+        databases(state, observed, plan, node),
+        outsiders(state, observed, plan, node),
+        previous_wave(state, observed, plan, node),
         snapshot_gate(state, plan),
     ];
     let mut blocked: Vec<BlockedGate> = gates.into_iter().filter_map(Result::err).collect();
     blocked.retain(|blocked| !plan.overridden.contains(&blocked.gate));
-    blocked.splice(..0, held::told_to_wait(state, plan).err());
+    blocked.splice(..0, held::check_hold_and_window(state, plan).err());
     blocked
 }
 
@@ -72,17 +77,17 @@ pub fn for_update(state: &State, seen: &Seen<'_>, plan: &Plan, node: &Node) -> V
 /// indefinitely although its old binary is available.
 pub fn for_rollback(
     state: &State,
-    seen: &Seen<'_>,
+    observed: &ObservedHealth<'_>,
     plan: &Plan,
     node: &Node,
-    sick: bool,
+    unhealthy: bool,
 ) -> Vec<BlockedGate> {
-    if sick {
+    if unhealthy {
         return Vec::new();
     }
     let gates = [
-        slot_to_go_back(state, seen, plan, node),
-        databases(state, seen, plan, node),
+        slot_for_rollback(state, observed, plan, node),
+        databases(state, observed, plan, node),
     ];
     gates.into_iter().filter_map(Result::err).collect()
 }
@@ -95,13 +100,16 @@ pub fn for_rollback(
 /// the grant is applied prevents this.
 fn slot(state: &State, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
     let holders: Vec<&str> = state
-        .slots_besides(&candidate.name)
+        .other_slot_holders(&candidate.name)
         .map(|node| node.name.as_str())
         .collect();
     if holders.len() < slots_max(state, plan) as usize {
         return Ok(());
     }
-    let detail = format!("waiting for {} to return to service", few(&holders));
+    let detail = format!(
+        "waiting for {} to return to service",
+        format_names(&holders)
+    );
     Err(BlockedGate::new(Gate::Slot, detail))
 }
 
@@ -114,20 +122,20 @@ fn canaries(plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
     if wanted == 0 || plan.canary == Canary::Passed {
         return Ok(());
     }
-    let went = |(name, node): &(&NodeName, &Progress)| match node.status {
+    let is_canary = |(name, node): &(&NodeName, &Progress)| match node.status {
         _ if **name == candidate.name => false,
         Status::Updating { .. } => true,
         Status::Updated => node.permitted,
         _ => false,
     };
-    let first = plan.nodes.iter().filter(went);
+    let first = plan.nodes.iter().filter(is_canary);
     let first: Vec<&str> = first.map(|(name, _)| name.as_str()).collect();
     if first.len() < wanted {
         return Ok(());
     }
     let detail = format!(
         "waiting for the canary stage on {} to be confirmed",
-        few(&first)
+        format_names(&first)
     );
     Err(BlockedGate::new(Gate::Slot, detail))
 }
@@ -153,9 +161,9 @@ fn databases_needed(state: &State, plan: &Plan) -> usize {
 /// A slot that was granted while the node was unhealthy did not count against the budget, so it is
 /// not enough. Suppose that n2 crashes and gets such a slot while n3 is in progress, and then
 /// recovers. Stopping n2 now would make two planned outages where one is allowed.
-fn slot_to_go_back(
+fn slot_for_rollback(
     state: &State,
-    seen: &Seen<'_>,
+    observed: &ObservedHealth<'_>,
     plan: &Plan,
     node: &Node,
 ) -> Result<(), BlockedGate> {
@@ -168,9 +176,9 @@ fn slot_to_go_back(
         }
         None => {
             slot(state, plan, node)?;
-            match seen.healthy(&node.name) {
+            match observed.healthy(&node.name) {
                 Some(_) => Ok(()),
-                None => Err(unheard(Gate::SafeToStop, &node.name)),
+                None => Err(no_recent_report(Gate::SafeToStop, &node.name)),
             }
         }
     }
@@ -181,12 +189,12 @@ fn slot_to_go_back(
 /// A slot counts if its node was healthy when it got the slot, or at its latest grant.
 fn budget_has_room(state: &State, except: &NodeName, max: u32) -> bool {
     let counts = |node: &&Node| {
-        let got = node.slot.as_ref().is_some_and(|slot| slot.was_healthy);
+        let healthy_at_slot = node.slot.as_ref().is_some_and(|slot| slot.was_healthy);
         let intent = node.intent.as_ref();
-        let taken = intent.and_then(|intent| intent.granted.as_ref());
-        got || taken.is_some_and(|taken| taken.was_healthy)
+        let grant = intent.and_then(|intent| intent.granted.as_ref());
+        healthy_at_slot || grant.is_some_and(|grant| grant.was_healthy)
     };
-    state.slots_besides(except).filter(counts).count() < max as usize
+    state.other_slot_holders(except).filter(counts).count() < max as usize
 }
 
 /// Requires `min_available` healthy databases in the whole cluster, excluding the candidate and all
@@ -198,12 +206,12 @@ fn budget_has_room(state: &State, except: &NodeName, max: u32) -> bool {
 /// after that slot was freed, and leave too few databases.
 pub fn databases(
     state: &State,
-    seen: &Seen<'_>,
+    observed: &ObservedHealth<'_>,
     plan: &Plan,
     candidate: &Node,
 ) -> Result<(), BlockedGate> {
-    let others = state.slots_free_nodes(&candidate.name);
-    let mut health = seen.in_order();
+    let others = state.other_nodes_without_slot(&candidate.name);
+    let mut health = observed.in_order();
     let healthy = others.filter(|node| health(&node.name) == Some(true));
     let (counted, needed) = (healthy.count(), databases_needed(state, plan));
     if counted >= needed {
@@ -231,23 +239,23 @@ pub fn databases(
 /// block each other, because the update may be what repairs them.
 fn outsiders(
     state: &State,
-    seen: &Seen<'_>,
+    observed: &ObservedHealth<'_>,
     plan: &Plan,
     candidate: &Node,
 ) -> Result<(), BlockedGate> {
-    let sick = seen.is_sick(&candidate.name);
-    let mut health = seen.in_order();
-    for node in state.slots_free_nodes(&candidate.name) {
+    let unhealthy = observed.is_unhealthy(&candidate.name);
+    let mut health = observed.in_order();
+    for node in state.other_nodes_without_slot(&candidate.name) {
         let status = || plan.nodes.get(&node.name).map(|node| &node.status);
         match health(&node.name) {
             Some(true) => {}
             _ if matches!(status(), Some(Status::Skipped { .. })) => {}
-            Some(false) if sick && status().is_some() => {}
+            Some(false) if unhealthy && status().is_some() => {}
             Some(false) => {
                 let detail = format!("{} is unhealthy", node.name);
                 return Err(BlockedGate::new(Gate::Outsiders, detail));
             }
-            None => return Err(unheard(Gate::Outsiders, &node.name)),
+            None => return Err(no_recent_report(Gate::Outsiders, &node.name)),
         }
     }
     Ok(())
@@ -259,11 +267,11 @@ fn outsiders(
 /// zone has run it. An unhealthy candidate is exempt, because unhealthy nodes are updated first.
 fn previous_wave(
     state: &State,
-    seen: &Seen<'_>,
+    observed: &ObservedHealth<'_>,
     plan: &Plan,
     candidate: &Node,
 ) -> Result<(), BlockedGate> {
-    if plan.strategy.order != Order::Zone || seen.is_sick(&candidate.name) {
+    if plan.strategy.order != Order::Zone || observed.is_unhealthy(&candidate.name) {
         return Ok(());
     }
     let is_earlier = |name| {
@@ -287,12 +295,12 @@ fn previous_wave(
 /// would hold its slot until then. Other plans stage first, so their hosts have already responded.
 pub fn membership(state: &State, plan: &Plan, node: &Node) -> Result<(), BlockedGate> {
     let membership = &state.head.membership;
-    let shut = |detail: String| Err(BlockedGate::new(Gate::Membership, detail));
+    let block = |detail: String| Err(BlockedGate::new(Gate::Membership, detail));
     if membership.is_changing() {
-        return shut("a membership change is in progress".to_owned());
+        return block("a membership change is in progress".to_owned());
     }
     if plan.kind == Kind::Drain && !membership.members.contains(&node.member) {
-        return shut(format!("the daemon on {} has never connected", node.name));
+        return block(format!("the daemon on {} has never connected", node.name));
     }
     Ok(())
 }
@@ -312,6 +320,6 @@ pub fn handoff(state: &State, leader: Option<MemberId>, node: &Node) -> Result<(
     Ok(())
 }
 
-fn unheard(gate: Gate, node: &NodeName) -> BlockedGate {
+fn no_recent_report(gate: Gate, node: &NodeName) -> BlockedGate {
     BlockedGate::new(gate, format!("host {node} has not reported recently"))
 }

@@ -6,9 +6,9 @@
 use std::cmp::Reverse;
 
 use super::state::State;
-use crate::base::duration::told;
-use crate::base::text::few;
-use crate::journal::record::who;
+use crate::base::duration::format_duration;
+use crate::base::text::format_names;
+use crate::journal::record::actor_name;
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::hold::Hold;
 use crate::plans::plan::Plan;
@@ -16,8 +16,8 @@ use crate::plans::progress::{Progress, Status};
 
 /// Returns an error if a hold or the plan's window blocks the plan. Rollbacks are exempt, so that
 /// recovery is never delayed.
-pub fn told_to_wait(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
-    if plan.leads_back() {
+pub fn check_hold_and_window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
+    if plan.is_rollback_plan() {
         Ok(())
     } else {
         hold(state).and_then(|()| window(state, plan))
@@ -32,7 +32,7 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
         return Ok(());
     };
     let now = state.head.clock.wall_ms;
-    let waits = |node: &&Progress| {
+    let is_waiting = |node: &&Progress| {
         matches!(
             node.status,
             Status::Pending | Status::Staging | Status::Staged
@@ -40,15 +40,15 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
     };
     // Count at least one node: a node that is granted again is no longer waiting, but still needs
     // the time.
-    let left = plan.nodes.values().filter(waits).count().max(1);
+    let left = plan.nodes.values().filter(is_waiting).count().max(1);
     let began = plan.cost.began_run_ms.is_some();
-    let needed = plan.strategy.needs(window, left, began).0;
-    let begins_in = told(window.begins_in_ms(now));
+    let needed = plan.strategy.required_window_time(window, left, began).0;
+    let begins_in = format_duration(window.begins_in_ms(now));
     let detail = match window.left_ms(now) {
         Some(left) if left >= needed => return Ok(()),
         Some(left) => format!(
             "the update window {window} (UTC) closes in {}, which is too soon; it reopens in {begins_in}",
-            told(left)
+            format_duration(left)
         ),
         None => format!("the update window {window} (UTC) opens in {begins_in}"),
     };
@@ -70,12 +70,12 @@ pub fn hold(state: &State) -> Result<(), BlockedGate> {
         return Ok(());
     };
     let left = hold.until_wall_ms.saturating_sub(state.head.clock.wall_ms);
-    let (left, why, by) = (told(left), &hold.reason, who(by));
-    let others: Vec<&str> = others.iter().map(|(by, _)| who(by)).collect();
+    let (left, why, by) = (format_duration(left), &hold.reason, actor_name(by));
+    let others: Vec<&str> = others.iter().map(|(by, _)| actor_name(by)).collect();
     let also = if others.is_empty() {
         String::new()
     } else {
-        format!(" (also held by {})", few(&others))
+        format!(" (also held by {})", format_names(&others))
     };
     let detail = format!("rolls are held by {by} for another {left}: {why}{also}");
     Err(BlockedGate::new(Gate::Hold, detail))

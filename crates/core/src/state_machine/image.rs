@@ -14,7 +14,7 @@ use crate::base::version;
 const HEAD: &str = "head";
 
 /// Returns the rows that changed since the last call. The metadata row is always included.
-pub fn changed(state: &mut State) -> Result<Vec<Change>, String> {
+pub fn take_changed_rows(state: &mut State) -> Result<Vec<Change>, String> {
     let mut rows = vec![(HEAD.as_bytes().to_vec(), Some(encode(&state.head)?))];
     for table in state.tables_mut() {
         rows.extend(table.take_changes()?);
@@ -23,7 +23,7 @@ pub fn changed(state: &mut State) -> Result<Vec<Change>, String> {
 }
 
 /// Returns every row of the state, in key order.
-pub fn all(state: &State) -> Result<Vec<Stored>, String> {
+pub fn all_rows(state: &State) -> Result<Vec<Stored>, String> {
     let mut rows = vec![(HEAD.as_bytes().to_vec(), encode(&state.head)?)];
     for table in state.tables() {
         rows.extend(table.all()?);
@@ -47,7 +47,7 @@ pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, String> {
     for (key, value) in rows {
         let text = String::from_utf8_lossy(&key);
         let kind = text.split('/').next().unwrap_or_default();
-        let own = if kind == HEAD {
+        let expected_key = if kind == HEAD {
             state.head = decode(&text, &value)?;
             HEAD.as_bytes().to_vec()
         } else {
@@ -56,7 +56,7 @@ pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, String> {
             let table = table.ok_or_else(|| format!("row {text} has an unknown kind"))?;
             table.read(&text, &value)?
         };
-        if own != key {
+        if expected_key != key {
             return Err(format!("the content of row {text} does not match its key"));
         }
     }
@@ -75,7 +75,7 @@ pub fn cluster_version(key: &str, row: &[u8]) -> Result<version::Cluster, String
 
 /// Returns a digest of the whole state. It is equal on all members at the same applied index (I14).
 pub fn digest(state: &State) -> Result<Digest, String> {
-    Ok(digest_of(all(state)?))
+    Ok(digest_of(all_rows(state)?))
 }
 
 pub fn digest_of(rows: Vec<Stored>) -> Digest {

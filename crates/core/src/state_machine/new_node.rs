@@ -9,7 +9,7 @@ use crate::fleet::node::Node;
 use crate::fleet::observation::Database;
 
 /// The addresses and attributes that a host supplies when it forms or joins a cluster.
-pub struct Newcomer<'a> {
+pub struct NewNode<'a> {
     pub address: &'a str,
     pub api: &'a str,
     pub peer: &'a str,
@@ -18,7 +18,7 @@ pub struct Newcomer<'a> {
     pub watched: bool,
 }
 
-pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, newcomer: &Newcomer<'_>) {
+pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, new_node: &NewNode<'_>) {
     let incarnation = state
         .head
         .cluster
@@ -30,20 +30,20 @@ pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, newcome
     let node = Node {
         name: name.clone(),
         member,
-        address: newcomer.address.to_owned(),
-        api: newcomer.api.to_owned(),
-        peer: newcomer.peer.to_owned(),
-        zone: newcomer.zone.clone(),
+        address: new_node.address.to_owned(),
+        api: new_node.api.to_owned(),
+        peer: new_node.peer.to_owned(),
+        zone: new_node.zone.clone(),
         labels: BTreeMap::new(),
-        key: newcomer.key,
-        watched: newcomer.watched,
+        key: new_node.key,
+        observe_only: new_node.watched,
         generation: Generation {
             incarnation,
             number,
         },
         intent: None,
-        open: Vec::new(),
-        answered: None,
+        open_permits: Vec::new(),
+        result: None,
         sequence: 0,
         database: Database::default(),
         slot: None,

@@ -18,8 +18,8 @@ use crate::plans::version::is_newer;
 
 /// Marks an irreversible plan as past its point of no return. Called for each restart permit; does
 /// nothing during a rollback.
-pub fn pass(plan: &mut Plan, context: &mut Context<'_>, node: &NodeName) {
-    if plan.is_irreversible() && plan.goes_forward() && !plan.past_no_return {
+pub fn mark_passed(plan: &mut Plan, context: &mut Context<'_>, node: &NodeName) {
+    if plan.is_irreversible() && plan.is_advancing() && !plan.past_no_return {
         plan.past_no_return = true;
         let (plan, node) = (plan.id, node.clone());
         context.facts.push(Fact::NoReturn { plan, node });
@@ -50,7 +50,7 @@ pub fn passed(state: &State) -> impl Iterator<Item = &Release> {
 
 /// Returns an installed irreversible release that is newer than `older`, which therefore cannot
 /// read its data.
-pub fn after<'a>(state: &'a State, older: &Release) -> Option<&'a Release> {
+pub fn newer_irreversible_release<'a>(state: &'a State, older: &Release) -> Option<&'a Release> {
     let is_installed = |release: &Release| {
         let mut nodes = state.nodes.values();
         nodes.any(|node| node.database.installed == Some(release.sha256))
@@ -68,11 +68,11 @@ pub fn is_inherited(state: &State, release: &Release, nodes: Option<&BTreeSet<No
     passed(state)
         .filter(|known| known.version <= release.version)
         .any(|known| {
-            let meant = state
+            let selected = state
                 .nodes
                 .values()
                 .filter(|node| nodes.is_none_or(|nodes| nodes.contains(&node.name)));
-            let mut others = meant.filter(|node| node.database.installed != Some(known.sha256));
+            let mut others = selected.filter(|node| node.database.installed != Some(known.sha256));
             others.any(|node| {
                 let runs = node
                     .database

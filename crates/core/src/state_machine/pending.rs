@@ -1,7 +1,7 @@
 //! Expires plans that were not executed within `PENDING_EXPIRY` of their creation.
 
 use super::apply::Context;
-use super::edges::move_plan;
+use super::edges::transition_plan;
 use super::state::State;
 use crate::base::ids::PlanId;
 use crate::base::limits::PENDING_EXPIRY;
@@ -22,7 +22,7 @@ pub fn expire_pending(state: &mut State, context: &mut Context<'_>) {
     let old: Vec<PlanId> = old.map(|plan| plan.id).collect();
     for id in old {
         // Cancelling a pending plan cannot fail.
-        let _ = move_plan(state, context, id, |plan| {
+        let _ = transition_plan(state, context, id, |plan| {
             plan.detail = Some("expired before it was executed".to_owned());
             plan.cancelled()
         });

@@ -4,7 +4,7 @@
 //! The leader runs these checks before it appends the request, and every member runs them again
 //! when it applies the entry.
 
-use super::edges::wrong_node;
+use super::edges::wrong_node_status;
 use super::refusal::Refusal;
 use super::state::State;
 use crate::base::ids::NodeName;
@@ -18,7 +18,7 @@ use crate::plans::progress::{Progress, Status, Step};
 /// The request must be a new attempt for the node's newest, unfinished generation, so a delayed or
 /// replayed request cannot repeat a step (I7, I8). The plan must still need the step, so a host
 /// cannot stop its database after a pause or a skip.
-pub fn may_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), Refusal> {
+pub fn check_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), Refusal> {
     let name = || node.name.clone();
     let stale = || Refusal::StaleGeneration {
         node: name(),
@@ -32,42 +32,44 @@ pub fn may_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), Ref
     if !intent.goal.disrupts() {
         return Err(stale());
     }
-    if node.answered.is_some() {
+    if node.result.is_some() {
         return Err(Refusal::PermitAnswered { node: name() });
     }
-    if permit.kind == PermitKind::Restart && node.permitted(PermitKind::Drain).is_none() {
+    if permit.kind == PermitKind::Restart && node.open_permit(PermitKind::Drain).is_none() {
         return Err(Refusal::PermitOutOfOrder { node: name() });
     }
     if node
-        .permitted(permit.kind)
-        .is_some_and(|had| had.attempt >= permit.attempt)
+        .open_permit(permit.kind)
+        .is_some_and(|previous| previous.attempt >= permit.attempt)
     {
         return Err(Refusal::PermitRepeated { node: name() });
     }
     let plan = state.plan(intent.plan)?;
     let fits = |status: &Status| match intent.goal {
         Goal::Update { .. } | Goal::Drain => matches!(status, Status::Updating { .. }),
-        _ if plan.is_rollback() => matches!(status, Status::Updating { .. }),
+        _ if plan.is_running_rollback_plan() => matches!(status, Status::Updating { .. }),
         _ => matches!(status, Status::RollingBack { .. }),
     };
-    let may = match intent.goal {
-        Goal::Update { .. } | Goal::Drain => plan.goes_forward(),
-        _ => plan.is_rollback() || plan.takes_back(&node.name),
+    let is_needed = match intent.goal {
+        Goal::Update { .. } | Goal::Drain => plan.is_advancing(),
+        _ => plan.is_running_rollback_plan() || plan.rolls_back(&node.name),
     };
-    if !may {
+    if !is_needed {
         return Err(Refusal::PlanNotInProgress { plan: plan.id });
     }
-    if permit.kind == PermitKind::Start && node.permitted(PermitKind::Restart).is_none() {
+    if permit.kind == PermitKind::Start && node.open_permit(PermitKind::Restart).is_none() {
         return Err(Refusal::PermitOutOfOrder { node: name() });
     }
     if intent.hard_fork {
-        in_step(state, plan, node, permit.kind, &intent.goal)?;
+        check_hard_fork_barriers(state, plan, node, permit.kind, &intent.goal)?;
     }
     // The plan must not disrupt a node that was skipped or has failed.
     match plan.nodes.get(&node.name) {
-        Some(progress) if !fits(&progress.status) => {
-            Err(wrong_node(&node.name, &progress.status, "get a permit"))
-        }
+        Some(progress) if !fits(&progress.status) => Err(wrong_node_status(
+            &node.name,
+            &progress.status,
+            "get a permit",
+        )),
         _ => Ok(()),
     }
 }
@@ -76,7 +78,7 @@ pub fn may_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), Ref
 ///
 /// No node stops until all are drained, so the plan can be abandoned without a restart until then.
 /// No node starts while another may still run the other version.
-fn in_step(
+fn check_hard_fork_barriers(
     state: &State,
     plan: &Plan,
     node: &Node,
@@ -89,19 +91,22 @@ fn in_step(
     };
     // Only the fork's release is incompatible. Older binaries already ran together, and may do so
     // again.
-    let new = match plan.takes_back {
+    let new = match plan.rolls_back {
         Some(update) => state.plans.get(&update),
         None => Some(plan),
     };
     let new = new.and_then(|update| Some(update.release.as_ref()?.sha256));
-    let starts_new = goal.wants().map(|binary| binary.digest) == new;
+    let starts_new = goal.target_binary().map(|binary| binary.digest) == new;
     let is_behind = |(name, progress): &(&NodeName, &Progress)| match kind {
         PermitKind::Drain => false,
         PermitKind::Restart => {
             matches!(goal, Goal::Update { returns: false, .. }) && !is_drained(&progress.status)
         }
         PermitKind::Start => {
-            let runs = state.nodes.get(*name).and_then(Node::may_run);
+            let runs = state
+                .nodes
+                .get(*name)
+                .and_then(Node::possibly_running_digest);
             runs.is_some() && (runs == new) != starts_new
         }
     };

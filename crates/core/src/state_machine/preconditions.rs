@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::apply::Context;
 use super::commands::ProposeSnapshot;
-use super::edges::move_plan;
+use super::edges::transition_plan;
 use super::held;
 use super::refusal::Refusal;
 use super::state::State;
@@ -23,11 +23,11 @@ use crate::snapshots::Status;
 ///
 /// Returns `None` until every selected node has reported its binary, because its first report would
 /// look like a change.
-pub fn basis(state: &State, asked: Option<&BTreeSet<NodeName>>) -> Option<Digest> {
+pub fn basis(state: &State, selected: Option<&BTreeSet<NodeName>>) -> Option<Digest> {
     let mut bytes = Vec::new();
     for (name, node) in &state.nodes {
         bytes.extend(format!("\n{name} {} ", node.member).bytes());
-        if asked.is_none_or(|asked| asked.contains(name)) {
+        if selected.is_none_or(|selected| selected.contains(name)) {
             let runs = node.database.digest.or(node.database.installed)?;
             bytes.extend(runs.as_bytes());
         }
@@ -58,8 +58,8 @@ pub fn snapshot_gate(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
         None if plan.strategy.snapshot => {
             "waiting for the database backups that precede the first node update".to_owned()
         }
-        Some(Some(known)) if !matches!(known.status, Status::Committed { .. }) => {
-            format!("waiting for state snapshot {} to complete", known.id)
+        Some(Some(snapshot)) if !matches!(snapshot.status, Status::Committed { .. }) => {
+            format!("waiting for state snapshot {} to complete", snapshot.id)
         }
         // A snapshot that is no longer stored had completed, because the plan drops its reference
         // to an aborted one.
@@ -86,13 +86,13 @@ pub fn take_snapshot(
         .filter(|(_, node)| node.status == progress::Status::Staged && !node.permitted);
     let databases: BTreeSet<NodeName> = staged.map(|(name, _)| name.clone()).collect();
     if let Some(id) = plan.snapshot {
-        let Some(known) = state.snapshots.get(&id).cloned() else {
+        let Some(snapshot) = state.snapshots.get(&id).cloned() else {
             return Ok(());
         };
-        if let Status::Aborted { why } = known.status {
+        if let Status::Aborted { why } = snapshot.status {
             state.plan_mut(plan.id)?.snapshot = None;
             let detail = state.stored_text().snapshot_failed(why);
-            return move_plan(state, context, plan.id, |plan| {
+            return transition_plan(state, context, plan.id, |plan| {
                 plan.pause(false)?;
                 plan.detail = Some(detail);
                 Ok(())
@@ -100,7 +100,7 @@ pub fn take_snapshot(
         }
         if databases
             .iter()
-            .all(|node| known.backups.contains_key(node))
+            .all(|node| snapshot.backups.contains_key(node))
         {
             return Ok(());
         }
@@ -108,8 +108,9 @@ pub fn take_snapshot(
         // snapshot.
         state.plan_mut(plan.id)?.snapshot = None;
     }
-    let is_due =
-        plan.goes_forward() && plan.all_staged() && held::told_to_wait(state, plan).is_ok();
+    let is_due = plan.is_advancing()
+        && plan.all_staged()
+        && held::check_hold_and_window(state, plan).is_ok();
     if is_due && !databases.is_empty() {
         let proposal = ProposeSnapshot {
             databases,

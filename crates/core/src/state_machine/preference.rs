@@ -14,9 +14,12 @@ use crate::scopes::{RollbackPreference, Scope};
 
 /// Returns the preference of the scopes that contain a selected node. If they disagree, `Manual`
 /// wins.
-pub fn of(state: &State, is_meant: impl Fn(&NodeName) -> bool) -> Option<RollbackPreference> {
+pub fn for_nodes(
+    state: &State,
+    is_selected: impl Fn(&NodeName) -> bool,
+) -> Option<RollbackPreference> {
     let scopes = state.scopes.values();
-    let touched = scopes.filter(|scope| scope.nodes.iter().any(&is_meant));
+    let touched = scopes.filter(|scope| scope.nodes.iter().any(&is_selected));
     touched.filter_map(|scope| scope.rollback).max()
 }
 
@@ -29,33 +32,34 @@ fn for_update(
     nodes: Option<&BTreeSet<NodeName>>,
     strategy: &Strategy,
 ) -> Option<RollbackPreference> {
-    let is_meant = |name: &NodeName| nodes.is_none_or(|nodes| nodes.contains(name));
-    of(state, is_meant).filter(|_| !strategy.hard_fork)
+    let is_selected = |name: &NodeName| nodes.is_none_or(|nodes| nodes.contains(name));
+    for_nodes(state, is_selected).filter(|_| !strategy.hard_fork)
 }
 
 /// Returns the preview's warning that a scope overrides the plan's strategy, if one does.
-pub fn caution(state: &State, spec: &Spec) -> Option<String> {
+pub fn override_warning(state: &State, spec: &Spec) -> Option<String> {
     spec.release.as_ref()?;
     let preference = for_update(state, spec.nodes.as_ref(), &spec.strategy)?;
-    let says_it = |scope: &&Scope| {
+    let sets_preference = |scope: &&Scope| {
         let nodes = spec.nodes.as_ref();
         scope.rollback == Some(preference)
             && nodes.is_none_or(|nodes| !nodes.is_disjoint(&scope.nodes))
     };
-    let name = &state.scopes.values().find(says_it)?.name;
+    let name = &state.scopes.values().find(sets_preference)?.name;
     Some(format!(
         "scope {name} overrides --on-node-failure: {}",
-        preference.told()
+        preference.description()
     ))
 }
 
 pub fn is_manual(state: &State, plan: &Plan) -> bool {
-    for_update(state, plan.asked_nodes.as_ref(), &plan.strategy) == Some(RollbackPreference::Manual)
+    for_update(state, plan.requested_nodes.as_ref(), &plan.strategy)
+        == Some(RollbackPreference::Manual)
 }
 
 /// Returns the plan's strategy with the preference applied. The plan stores it when it starts.
 pub fn strategy(state: &State, plan: &Plan) -> Strategy {
-    let preference = for_update(state, plan.asked_nodes.as_ref(), &plan.strategy);
+    let preference = for_update(state, plan.requested_nodes.as_ref(), &plan.strategy);
     let (on_node_failure, on_quorum_loss) = match preference.filter(|_| plan.is_update()) {
         None => return plan.strategy.clone(),
         Some(RollbackPreference::Automatic) => {

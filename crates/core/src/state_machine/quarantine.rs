@@ -19,11 +19,11 @@ use crate::releases::quarantine::{Cause, Quarantine, Revocation};
 
 /// Returns an error if the release is quarantined or revoked.
 pub fn check(state: &State, release: &Release) -> Result<(), Refusal> {
-    let Some(known) = state.quarantine.get(&release.sha256) else {
+    let Some(existing) = state.quarantine.get(&release.sha256) else {
         return Ok(());
     };
-    let (version, why) = (release.version.to_string(), known.to_string());
-    Err(if known.is_revoked() {
+    let (version, why) = (release.version.to_string(), existing.to_string());
+    Err(if existing.is_revoked() {
         Refusal::Revoked { version, why }
     } else {
         Refusal::Quarantined { version, why }
@@ -35,8 +35,8 @@ pub fn check(state: &State, release: &Release) -> Result<(), Refusal> {
 /// A revocation replaces any other cause and is never replaced. Otherwise an operator could lift it
 /// as an ordinary quarantine.
 pub fn put(state: &mut State, context: &mut Context<'_>, quarantine: Quarantine) -> bool {
-    let known = state.quarantine.get(&quarantine.sha256);
-    if known.is_some_and(|known| known.is_revoked() || !quarantine.is_revoked()) {
+    let existing = state.quarantine.get(&quarantine.sha256);
+    if existing.is_some_and(|existing| existing.is_revoked() || !quarantine.is_revoked()) {
         return false;
     }
     context.facts.push(Fact::Quarantined {
@@ -72,7 +72,7 @@ pub fn revoke(
 /// This keeps an automatic update, or an operator who is unaware of the failure, from rolling it
 /// again. A release that was already running before the plan is exempt, so that the cluster can
 /// always return to it.
-pub fn after(state: &mut State, context: &mut Context<'_>, id: PlanId) {
+pub fn quarantine_if_failed(state: &mut State, context: &mut Context<'_>, id: PlanId) {
     let Some(plan) = state.plans.get(&id) else {
         return;
     };
@@ -84,7 +84,7 @@ pub fn after(state: &mut State, context: &mut Context<'_>, id: PlanId) {
         .values()
         .map(|node| node.rollback_target.as_ref());
     let ran_before = targets.any(|target| target.map(|old| old.digest) == Some(release.sha256));
-    let Some(reason) = failure(plan).filter(|_| !ran_before) else {
+    let Some(reason) = release_failure(plan).filter(|_| !ran_before) else {
         return;
     };
     let quarantine = Quarantine {
@@ -99,26 +99,26 @@ pub fn after(state: &mut State, context: &mut Context<'_>, id: PlanId) {
 
 /// Describes the failure if the release caused it, and not the host, the network, an operator or
 /// the rollback target.
-fn failure(plan: &Plan) -> Option<String> {
-    let is_its_own = |class: Class| {
+fn release_failure(plan: &Plan) -> Option<String> {
+    let is_release_fault = |class: Class| {
         matches!(
             class,
             Class::HealthGateFailed | Class::LauncherActivationFailed
         )
     };
-    let turned = plan
-        .turn
+    let caused_rollback = plan
+        .rollback
         .as_ref()
-        .is_some_and(|turn| is_its_own(turn.class));
+        .is_some_and(|turn| is_release_fault(turn.class));
     let of_node = plan
         .nodes
         .iter()
         .find_map(|(name, node)| match &node.status {
-            Status::Failed { class, detail } if is_its_own(*class) => {
+            Status::Failed { class, detail } if is_release_fault(*class) => {
                 Some(format!("{name}: {detail}"))
             }
             _ => None,
         });
-    let told = plan.detail.clone().filter(|_| turned);
-    told.or(of_node)
+    let rollback_reason = plan.detail.clone().filter(|_| caused_rollback);
+    rollback_reason.or(of_node)
 }

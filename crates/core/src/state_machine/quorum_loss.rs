@@ -2,10 +2,10 @@
 //! `docs/internals/quorum-loss.md`.
 
 use super::apply::Context;
-use super::edges::move_plan;
+use super::edges::transition_plan;
 use super::refusal::Refusal;
 use super::state::State;
-use crate::base::duration::told;
+use crate::base::duration::format_duration;
 use crate::base::ids::PlanId;
 use crate::journal::fact::Fact;
 use crate::plans::plan::{Direction, Scope, Status};
@@ -17,7 +17,7 @@ use crate::plans::strategy::OnQuorumLoss;
 ///
 /// The plan always pauses if a rollback would discard writes or start an old binary on converted
 /// data. A paused plan only records the loss, and a plan that is rolling back continues.
-pub fn quorum_was_lost(
+pub fn handle_quorum_loss(
     state: &mut State,
     context: &mut Context<'_>,
     id: PlanId,
@@ -35,7 +35,7 @@ pub fn quorum_was_lost(
                 plan: id,
                 cause: cause.clone(),
             });
-            let costs_writes = !plan.written_since(&Scope::All).is_empty();
+            let costs_writes = !plan.nodes_losing_writes(&Scope::All).is_empty();
             match plan.strategy.on_quorum_loss {
                 OnQuorumLoss::RollbackAll if !costs_writes && !plan.past_no_return => {
                     let plan = state.plan_mut(id)?;
@@ -45,7 +45,7 @@ pub fn quorum_was_lost(
                     Ok(())
                 }
                 OnQuorumLoss::RollbackAll | OnQuorumLoss::Pause => {
-                    move_plan(state, context, id, |plan| {
+                    transition_plan(state, context, id, |plan| {
                         plan.pause(true)?;
                         plan.detail = Some(format!("quorum was lost ({cause})"));
                         Ok(())
@@ -71,7 +71,7 @@ pub fn quorum_was_lost(
 /// Treats a gap between commits as a quorum loss if it exceeds the grace period.
 ///
 /// An ordinary leader change is shorter, and must not cause a rollback (I22).
-pub fn judge_gap(
+pub fn check_commit_gap(
     state: &mut State,
     context: &mut Context<'_>,
     gap_ms: u64,
@@ -86,8 +86,11 @@ pub fn judge_gap(
         return Ok(());
     }
     for plan in state.live_plan_ids() {
-        let cause = format!("voters had no quorum: {what} for {}", told(gap_ms));
-        quorum_was_lost(state, context, plan, cause)?;
+        let cause = format!(
+            "voters had no quorum: {what} for {}",
+            format_duration(gap_ms)
+        );
+        handle_quorum_loss(state, context, plan, cause)?;
     }
     Ok(())
 }

@@ -65,7 +65,7 @@ pub fn cluster_version<'a>(
 ///
 /// Nodes and plans are not imported. Hosts report their state when they join, and the old cluster's
 /// journal has the history of its plans.
-pub fn take_over(state: &mut State, rows: &[Stored]) -> Result<(), String> {
+pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), String> {
     let is_settings = |(key, _): &&Stored| key == SETTINGS.as_bytes();
     let settings = rows.iter().find(is_settings);
     let (_, settings) = settings.ok_or_else(|| "the settings are missing".to_owned())?;
@@ -78,20 +78,20 @@ pub fn take_over(state: &mut State, rows: &[Stored]) -> Result<(), String> {
     state.head.next_plan = state.head.next_plan.max(settings.next_plan);
     state.head.cache_floor = state.head.cache_floor.max(settings.cache_floor);
     // A join token was issued for a host of the old cluster.
-    let is_a_persons = |token: &&Token| token.grants != Permission::Join;
-    add(
+    let is_access_token = |token: &&Token| token.grants != Permission::Join;
+    insert_missing(
         &mut state.tokens,
-        other.tokens.values().filter(is_a_persons),
+        other.tokens.values().filter(is_access_token),
     );
-    add(&mut state.repositories, other.repositories.values());
-    add(&mut state.quarantine, other.quarantine.values());
-    add(&mut state.scopes, other.scopes.values());
-    add(&mut state.floors, other.floors.values());
+    insert_missing(&mut state.repositories, other.repositories.values());
+    insert_missing(&mut state.quarantine, other.quarantine.values());
+    insert_missing(&mut state.scopes, other.scopes.values());
+    insert_missing(&mut state.floors, other.floors.values());
     Ok(())
 }
 
 /// Inserts the rows whose keys are not in the table yet.
-fn add<'a, R: Row + 'a>(table: &mut Table<R>, rows: impl Iterator<Item = &'a R>) {
+fn insert_missing<'a, R: Row + 'a>(table: &mut Table<R>, rows: impl Iterator<Item = &'a R>) {
     for row in rows {
         if !table.contains_key(&row.key()) {
             table.insert(row.clone());

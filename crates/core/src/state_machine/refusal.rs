@@ -29,7 +29,7 @@ pub enum Kind {
 
 /// The party that normally receives a refusal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum MetBy {
+pub enum Audience {
     /// An operator or program that sent a request.
     Client,
     /// Another member, such as a reporting or joining host.
@@ -40,8 +40,8 @@ pub enum MetBy {
 
 /// A member that is not known to support a cluster version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Error)]
-#[error("{node} {}", known(.supports))]
-pub struct Unfit {
+#[error("{node} {}", format_supported(.supports))]
+pub struct UnsupportedMember {
     pub node: NodeName,
     /// `None` if its daemon has not reported recently.
     pub supports: Option<version::Supported>,
@@ -70,8 +70,8 @@ macro_rules! refusals {
                 match self { $(Self::$name { .. } => Kind::$kind,)* }
             }
 
-            pub const fn met_by(&self) -> MetBy {
-                match self { $(Self::$name { .. } => MetBy::$met_by,)* }
+            pub const fn met_by(&self) -> Audience {
+                match self { $(Self::$name { .. } => Audience::$met_by,)* }
             }
 
             /// Returns advice on what to do next.
@@ -120,7 +120,7 @@ refusals! {
     #[error("no other database could serve requests while a node is down")]
     NoSecondNode = "no_second_node", Unprocessable, Client,
         "if downtime is acceptable, add --allow-downtime";
-    #[error("these nodes are observe-only (not armed): {}", listed(.nodes))]
+    #[error("these nodes are observe-only (not armed): {}", format_list(.nodes))]
     NotArmed { nodes: Vec<NodeName> } = "not_armed", Conflict, Client,
         "run `aegis-updates node arm NODE` for each, so that plans can update them";
     #[error("the installed binary on {node} differs from the running one: {detail}")]
@@ -135,10 +135,10 @@ refusals! {
     #[error("node {node} is {status} and cannot {event}")]
     WrongNodeStatus { node: NodeName, status: String, event: String } = "wrong_node_status", Unprocessable, Client,
         "run `aegis-updates plan show PLAN` to see the status of each node";
-    #[error("the cluster is not ready: {}", listed(.blocked))]
+    #[error("the cluster is not ready: {}", format_list(.blocked))]
     NotReady { blocked: Vec<BlockedGate> } = "cluster_not_ready", Conflict, Client,
         "resolve the checks that block the plan, then try again";
-    #[error("plan {plan} does not have the required approvals (needs {needed}, has {}{})", of_whom(.by), besides(.missing))]
+    #[error("plan {plan} does not have the required approvals (needs {needed}, has {}{})", format_approvers(.by), format_missing(.missing))]
     NotApproved { plan: PlanId, needed: usize, by: Vec<String>, missing: Vec<String> } = "not_approved", Conflict, Client,
         "ask an approver to run `aegis-updates plan approve {plan} --key FILE --token-file FILE`";
     /// An unidentified user on a host could be an approver, and later approve their own plan.
@@ -249,8 +249,8 @@ refusals! {
     #[error("the request is for cluster version {asked}, but the cluster is at version {current}")]
     ClusterVersion { asked: version::Cluster, current: version::Cluster } = "cluster_version", Conflict, Client,
         "run `aegis-updates cluster finalize` to raise the cluster version; it cannot be lowered";
-    #[error("not every member is known to support cluster version {version}: {}", listed(.members))]
-    VersionUnsupported { version: version::Cluster, members: Vec<Unfit> } = "version_unsupported", Conflict, Client,
+    #[error("not every member is known to support cluster version {version}: {}", format_list(.members))]
+    VersionUnsupported { version: version::Cluster, members: Vec<UnsupportedMember> } = "version_unsupported", Conflict, Client,
         "upgrade and start the daemon on the listed members";
     #[error("the cluster has no trusted release repository")]
     NoRepository = "no_repository", Conflict, Client,
@@ -285,10 +285,10 @@ refusals! {
     #[error("`{id}` is not a valid administrator token")]
     NoAdmin { id: String } = "no_admin", Unprocessable, Client,
         "run `aegis-updates token list` to find the administrators";
-    #[error("not enough approvers signed the replacement of {old} with {new} (needs {needed}); valid signatures: {}", if .by.is_empty() { "none".to_owned() } else { listed(.by) })]
+    #[error("not enough approvers signed the replacement of {old} with {new} (needs {needed}); valid signatures: {}", if .by.is_empty() { "none".to_owned() } else { format_list(.by) })]
     TooFewSignatures { old: String, new: String, needed: usize, by: Vec<String> } = "too_few_signatures", Forbidden, Client,
         "ask each approver to run `aegis-updates admin sign {old} --with {new} --key FILE`, with the same --at-epoch if you use one; then pass each output with --signature";
-    #[error("rolls are on hold by other operators: {}", listed(.by))]
+    #[error("rolls are on hold by other operators: {}", format_list(.by))]
     HeldByOthers { by: Vec<String> } = "held_by_others", Conflict, Client,
         "ask them to release their holds, or run `aegis-updates cluster release-hold --of NAME` (or --all)";
     #[error("scope {scope} not found")]
@@ -382,13 +382,13 @@ refusals! {
         "active plans are paused; report this bug and include the output of `aegis-updates journal list`";
 }
 
-fn listed(all: &[impl ToString]) -> String {
+fn format_list(all: &[impl ToString]) -> String {
     let all: Vec<String> = all.iter().map(ToString::to_string).collect();
     all.join("; ")
 }
 
 /// Formats the scope approvers whose approval is still missing.
-fn besides(names: &[String]) -> String {
+fn format_missing(names: &[String]) -> String {
     if names.is_empty() {
         String::new()
     } else {
@@ -396,7 +396,7 @@ fn besides(names: &[String]) -> String {
     }
 }
 
-fn of_whom(names: &[String]) -> String {
+fn format_approvers(names: &[String]) -> String {
     if names.is_empty() {
         "none".to_owned()
     } else {
@@ -404,7 +404,7 @@ fn of_whom(names: &[String]) -> String {
     }
 }
 
-fn known(supports: &Option<version::Supported>) -> String {
+fn format_supported(supports: &Option<version::Supported>) -> String {
     match supports {
         Some(supports) => format!("supports {supports}"),
         None => "has not reported recently".to_owned(),

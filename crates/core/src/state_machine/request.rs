@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use super::quarantine;
 use super::refusal::Refusal;
 use super::state::State;
-use crate::base::address::without_secrets;
-use crate::base::duration::told;
+use crate::base::address::redact_url;
+use crate::base::duration::format_duration;
 use crate::base::ids::NodeName;
 use crate::base::limits::URL_LENGTH_MAX;
 use crate::base::numbers::majority;
@@ -27,7 +27,7 @@ pub fn check_request(
     if let Some(release) = release {
         check_url(state, &release.url)?;
         quarantine::check(state, release)?;
-        if strategy.hard_fork && release.has_no_way_back() {
+        if strategy.hard_fork && release.prevents_rollback() {
             return Err(Refusal::WayBackNeeded);
         }
     }
@@ -36,13 +36,14 @@ pub fn check_request(
     }
     let all: BTreeSet<NodeName> = state.nodes.keys().cloned().collect();
     let names = nodes.unwrap_or(&all);
-    let is_watched = |name: &&NodeName| state.nodes.get(name).is_some_and(|node| node.watched);
-    let watched: Vec<NodeName> = names.iter().filter(is_watched).cloned().collect();
+    let is_observe_only =
+        |name: &&NodeName| state.nodes.get(name).is_some_and(|node| node.observe_only);
+    let watched: Vec<NodeName> = names.iter().filter(is_observe_only).cloned().collect();
     if !watched.is_empty() {
         return Err(Refusal::NotArmed { nodes: watched });
     }
     if let Some(release) = release {
-        check_order(state, release, names)?;
+        check_upgrade_path(state, release, names)?;
     }
     for name in names {
         let node = state.node(name)?;
@@ -57,14 +58,14 @@ pub fn check_request(
                 asked: release.version.to_string(),
             });
         }
-        if let (Some(runs), Some(lies)) = (node.database.digest, node.database.installed)
-            && runs != lies
+        if let (Some(runs), Some(installed)) = (node.database.digest, node.database.installed)
+            && runs != installed
             && !strategy.allow_drift
         {
             let detail = format!(
                 "{} is running, but {} is installed",
                 runs.short(),
-                lies.short()
+                installed.short()
             );
             return Err(Refusal::Drift {
                 node: name.clone(),
@@ -78,19 +79,19 @@ pub fn check_request(
 
 /// Rejects a window that is too short to update one node, because the plan would wait forever.
 pub fn check_window(strategy: &Strategy) -> Result<(), Refusal> {
-    let takes = strategy.takes(1, &strategy.deadlines).0;
+    let takes = strategy.estimate_duration(1, &strategy.deadlines).0;
     let is_short = |window: &&Window| window.length_ms() < takes;
     match strategy.window.as_ref().filter(is_short) {
         Some(window) => Err(Refusal::WindowTooShort {
             window: window.to_string(),
-            takes: told(takes),
+            takes: format_duration(takes),
         }),
         None => Ok(()),
     }
 }
 
 /// Rejects a release if a node runs a version older than its `upgrades_from`.
-pub fn check_order(
+pub fn check_upgrade_path(
     state: &State,
     release: &Release,
     names: &BTreeSet<NodeName>,
@@ -129,7 +130,7 @@ pub fn check_url(state: &State, url: &str) -> Result<(), Refusal> {
         }
     };
     Err(Refusal::UrlNotAllowed {
-        url: without_secrets(url).chars().take(200).collect(),
+        url: redact_url(url).chars().take(200).collect(),
         why,
         allowed,
     })

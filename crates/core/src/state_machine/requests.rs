@@ -5,13 +5,13 @@ use super::refusal::Refusal;
 use super::state::{Reply, Request, State};
 use super::submission::RequestKey;
 use crate::access::principal::Principal;
-use crate::base::limits::{REQUEST_KEY_TTL, REQUEST_KEYS_MAX, REQUEST_KEYS_OF_ONE_MAX};
+use crate::base::limits::{REQUEST_KEY_TTL, REQUEST_KEYS_MAX, REQUEST_KEYS_PER_PRINCIPAL_MAX};
 
 /// The result of looking up an idempotency key.
-pub enum Known {
+pub enum KeyLookup {
     /// The command must not run. Holds the stored reply, or a refusal if the key was reused or the
     /// table is full.
-    Answered(Result<Reply, Refusal>),
+    Resolved(Result<Reply, Refusal>),
     /// The command must run. `keep` is false if there is no room to store its reply.
     New { keep: bool },
 }
@@ -24,28 +24,33 @@ pub enum Known {
 /// Each principal has a quota, and emergency stops run even without room. The CLI always sends a
 /// key, so a looping script could otherwise fill the table for a day and keep operators from
 /// pausing a failing plan. Repeating such a stop is harmless.
-pub fn look_up(state: &mut State, actor: &Principal, request: &RequestKey, class: Class) -> Known {
+pub fn look_up(
+    state: &mut State,
+    actor: &Principal,
+    request: &RequestKey,
+    class: Class,
+) -> KeyLookup {
     let horizon = state.head.clock.wall_ms.saturating_sub(REQUEST_KEY_TTL.0);
-    state.requests.retain(|kept| kept.wall_ms >= horizon);
-    let known = state.requests.get(&(actor.clone(), request.key.clone()));
-    if let Some(known) = known {
+    state.requests.retain(|entry| entry.wall_ms >= horizon);
+    let stored = state.requests.get(&(actor.clone(), request.key.clone()));
+    if let Some(stored) = stored {
         let key = request.key.clone();
-        return Known::Answered(if known.key.body == request.body {
-            Ok(known.reply.clone())
+        return KeyLookup::Resolved(if stored.key.body == request.body {
+            Ok(stored.reply.clone())
         } else {
             Err(Refusal::KeyReused { key })
         });
     }
     let own = state.requests.keys().filter(|(by, _)| by == actor).count();
-    let limit = match own >= REQUEST_KEYS_OF_ONE_MAX {
-        true => REQUEST_KEYS_OF_ONE_MAX,
+    let limit = match own >= REQUEST_KEYS_PER_PRINCIPAL_MAX {
+        true => REQUEST_KEYS_PER_PRINCIPAL_MAX,
         false if state.requests.len() >= REQUEST_KEYS_MAX => REQUEST_KEYS_MAX,
-        false => return Known::New { keep: true },
+        false => return KeyLookup::New { keep: true },
     };
     match class {
-        Class::EmergencyStop => Known::New { keep: false },
+        Class::EmergencyStop => KeyLookup::New { keep: false },
         Class::Ordinary | Class::Record => {
-            Known::Answered(Err(Refusal::RequestTableFull { limit }))
+            KeyLookup::Resolved(Err(Refusal::RequestTableFull { limit }))
         }
     }
 }

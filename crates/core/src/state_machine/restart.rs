@@ -20,14 +20,14 @@ pub fn targets(
     for name in names {
         let database = &state.node(name)?.database;
         let digest = database.digest.or(database.installed);
-        let said = |digest| {
+        let version_for = |digest| {
             database
                 .version
                 .clone()
                 .or_else(|| version_of(state, digest))
         };
         let binary = digest.and_then(|digest| {
-            let version = said(digest)?;
+            let version = version_for(digest)?;
             Some(Binary { version, digest })
         });
         match binary {
@@ -50,10 +50,10 @@ pub fn targets(
 /// Looks up the version of a binary in the releases and rollback targets of the stored plans.
 pub fn version_of(state: &State, digest: Digest) -> Option<String> {
     state.plans.values().rev().find_map(|plan| {
-        let brought = plan.release.as_ref().map(Release::binary);
+        let released = plan.release.as_ref().map(Release::binary);
         let nodes = plan.nodes.values();
         let found = nodes.filter_map(|node| node.rollback_target.clone());
-        let mut known = brought.into_iter().chain(found);
+        let mut known = released.into_iter().chain(found);
         known
             .find(|binary| binary.digest == digest)
             .map(|binary| binary.version)

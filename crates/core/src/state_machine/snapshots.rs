@@ -68,17 +68,17 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
     }
     let open: Vec<Snapshot> = state.snapshots.open().cloned().collect();
     for snapshot in &open {
-        if let Some(status) = ended(state, snapshot) {
+        if let Some(status) = final_status(state, snapshot) {
             end(state, context, snapshot, status);
         }
     }
-    let is_quiet = !open.is_empty()
+    let is_idle = !open.is_empty()
         && fence(state).is_none()
         && state.nodes.values().all(|node| node.slot.is_none())
         && !state.head.membership.is_changing();
     let next = open.iter().find(|snapshot| !snapshot.is_fenced());
     let next = next
-        .filter(|snapshot| is_quiet && snapshot.without_backup().next().is_none())
+        .filter(|snapshot| is_idle && snapshot.missing_backups().next().is_none())
         .map(|snapshot| snapshot.id);
     let status = Status::Fenced {
         index: context.position.index,
@@ -96,7 +96,7 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
 ///
 /// The result depends only on the digests in the log. Using this member's own digest would make a
 /// diverged member compute a different result.
-fn ended(state: &State, snapshot: &Snapshot) -> Option<Status> {
+fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
     let text = state.stored_text();
     let aborted = |why: String| Some(Status::Aborted { why });
     let is_late = |until_run_ms: u64| state.run_ms() >= until_run_ms;
@@ -109,7 +109,7 @@ fn ended(state: &State, snapshot: &Snapshot) -> Option<Status> {
             until_run_ms,
         } => (index, until_run_ms),
         Status::Waiting { until_run_ms } if is_late(until_run_ms) => {
-            return aborted(match snapshot.without_backup().next() {
+            return aborted(match snapshot.missing_backups().next() {
                 Some(node) => text.backup_timed_out(node),
                 None => text.snapshot_cluster_busy(),
             });
@@ -152,8 +152,10 @@ pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot, st
     match &status {
         Status::Committed { digest, .. } => {
             state.head.snapshot_epoch = snapshot.epoch;
-            forget(state);
-            context.facts.extend(completed(state, snapshot, *digest));
+            prune_history(state);
+            context
+                .facts
+                .extend(completion_facts(state, snapshot, *digest));
         }
         Status::Aborted { why } => context.facts.push(Fact::SnapshotAborted {
             snapshot: snapshot.id,
@@ -171,13 +173,13 @@ pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot, st
 
 /// Returns a fact that lists the members that agree on the digest, followed by one fact for each
 /// member that differs.
-fn completed(state: &State, snapshot: &Snapshot, digest: Digest) -> Vec<Fact> {
+fn completion_facts(state: &State, snapshot: &Snapshot, digest: Digest) -> Vec<Fact> {
     let holds = |node: &NodeName| snapshot.found.get(node) == Some(&digest);
     let (members, others): (Vec<_>, Vec<_>) = snapshot.found.keys().cloned().partition(holds);
     let mut signatures = snapshot.signatures.clone();
     signatures.retain(|node, _| holds(node));
     let cluster = state.head.cluster.as_ref();
-    let completed = Fact::SnapshotCompleted {
+    let completion_facts = Fact::SnapshotCompleted {
         snapshot: snapshot.id,
         epoch: snapshot.epoch,
         digest,
@@ -190,13 +192,13 @@ fn completed(state: &State, snapshot: &Snapshot, digest: Digest) -> Vec<Fact> {
         node,
         same: false,
     };
-    once(completed)
+    once(completion_facts)
         .chain(others.into_iter().map(differs))
         .collect()
 }
 
 /// Deletes plans that are too old to roll back, and snapshots that newer ones supersede.
-fn forget(state: &mut State) {
+fn prune_history(state: &mut State) {
     let since = state.head.clock.wall_ms.saturating_sub(ROLLBACK_WINDOW.0);
     let newest = |count: usize| -> BTreeSet<PlanId> {
         let ids = state.plans.keys().rev();
@@ -211,7 +213,7 @@ fn forget(state: &mut State) {
         .values()
         .flat_map(|known| &known.metadata.offers);
     let mut offered: BTreeSet<Digest> = offers.map(|release| release.sha256).collect();
-    let still_counts = |plan: &&Plan| {
+    let must_keep = |plan: &&Plan| {
         plan.past_no_return
             || plan
                 .release
@@ -223,12 +225,12 @@ fn forget(state: &mut State) {
             .plans
             .values()
             .rev()
-            .filter(still_counts)
+            .filter(must_keep)
             .take(PLANS_KEPT)
             .map(|plan| plan.id),
     );
     state.plans.retain(|plan| {
-        let is_recent = |ended| ended >= since && recent.contains(&plan.id);
+        let is_recent = |final_status| final_status >= since && recent.contains(&plan.id);
         newest.contains(&plan.id) || plan.ended_wall_ms.is_none_or(is_recent)
     });
     let newest: BTreeSet<SnapshotId> = {

@@ -103,7 +103,7 @@ pub const PRODUCT: &[(&str, &str, &str)] = &[
 
 /// The status of a group of nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub struct ScopeStatus {
     pub residency: Residency,
     pub transition: Transition,
 }
@@ -113,12 +113,12 @@ pub struct Standing {
 ///
 /// A rollback takes precedence, then an active update, then a pending plan, then a plan that has
 /// ended.
-pub fn decisive<'a>(
+pub fn relevant_plans<'a>(
     state: &'a State,
     nodes: &BTreeSet<NodeName>,
 ) -> (Option<&'a Plan>, Option<&'a Plan>) {
     let touches = |plan: &&Plan| {
-        let names = plan.asked_nodes.as_ref();
+        let names = plan.requested_nodes.as_ref();
         names.is_none_or(|names| !names.is_disjoint(nodes))
     };
     let urgency = |plan: &&Plan| match Transition::of(plan) {
@@ -128,16 +128,16 @@ pub fn decisive<'a>(
         Transition::RollingBack => 3,
     };
     let plans = || state.plans.values().filter(touches);
-    let brings = |plan: &&Plan| plan.is_update() || plan.leads_back();
+    let changes_release = |plan: &&Plan| plan.is_update() || plan.is_rollback_plan();
     let decides = plans()
-        .filter(brings)
+        .filter(changes_release)
         .max_by_key(|plan| (urgency(plan), plan.id));
     let own = decides.filter(|plan| plan.is_update());
     let begun = || plans().rfind(|plan| plan.is_update() && plan.status != Status::Pending);
     (decides, own.or_else(begun))
 }
 
-impl Standing {
+impl ScopeStatus {
     /// Returns the name of this status in `PRODUCT`.
     #[cfg(any(test, feature = "testing"))]
     pub fn name(self) -> String {
@@ -145,9 +145,9 @@ impl Standing {
     }
 
     pub fn of(state: &State, nodes: &BTreeSet<NodeName>) -> Self {
-        let (decides, update) = decisive(state, nodes);
+        let (decides, update) = relevant_plans(state, nodes);
         let there = nodes.iter().filter_map(|name| state.nodes.get(name));
-        let runs = there.filter_map(|node| Some((&node.name, node.runs()?)));
+        let runs = there.filter_map(|node| Some((&node.name, node.running_digest()?)));
         let (on, off): (Vec<_>, Vec<_>) = runs.partition(|(name, runs)| {
             let target = update.and_then(|plan| plan.target_of(name));
             target.is_some_and(|target| target.digest == *runs)
@@ -173,7 +173,7 @@ impl Transition {
                 of: Direction::Back,
                 ..
             } => Self::RollingBack,
-            _ if plan.leads_back() => Self::RollingBack,
+            _ if plan.is_rollback_plan() => Self::RollingBack,
             _ => Self::CuttingOver,
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::apply::Context;
-use super::edges::{move_node, move_plan};
+use super::edges::{transition_node, transition_plan};
 use super::refusal::Refusal;
 use super::state::State;
 use super::{data_checks, preference};
@@ -21,7 +21,7 @@ use crate::plans::spec::{Binary, Kind, Release};
 use crate::plans::strategy::Strategy;
 
 /// Adds a pending plan and returns its ID.
-pub fn add(
+pub fn add_plan(
     state: &mut State,
     context: &mut Context<'_>,
     kind: Kind,
@@ -34,13 +34,13 @@ pub fn add(
     let version = release.as_ref().map(|release| release.version.to_string());
     let is_fenced = release
         .as_ref()
-        .is_some_and(|release| strategy.hard_fork || release.has_no_way_back());
+        .is_some_and(|release| strategy.hard_fork || release.prevents_rollback());
     let plan = Plan {
         id,
         kind,
         release,
-        takes_back: None,
-        asked_nodes,
+        rolls_back: None,
+        requested_nodes: asked_nodes,
         strategy,
         revision: 1,
         creator: state.name_of(context.actor),
@@ -50,8 +50,8 @@ pub fn add(
         ended_wall_ms: None,
         status: Status::Pending,
         cancelling: false,
-        turn: None,
-        back_by_hand: false,
+        rollback: None,
+        is_manual_rollback: false,
         notice_until_run_ms: None,
         progressed_run_ms: state.run_ms(),
         nodes: Default::default(),
@@ -78,7 +78,7 @@ pub fn add(
 }
 
 /// Sets a separate target binary for each node, as restart and rollback plans need.
-pub fn lead_to(
+pub fn set_targets(
     state: &mut State,
     id: PlanId,
     targets: BTreeMap<NodeName, Binary>,
@@ -105,7 +105,7 @@ pub fn start(
     let (run_ms, wall_ms) = (state.run_ms(), state.head.clock.wall_ms);
     let strategy = preference::strategy(state, state.plan(id)?);
     let has_data_checks = state.head.version >= Cluster::SECOND;
-    move_plan(state, context, id, |plan| {
+    transition_plan(state, context, id, |plan| {
         plan.execute()?;
         plan.strategy = strategy;
         if has_data_checks && plan.kind != Kind::Drain {
@@ -121,7 +121,7 @@ pub fn start(
         }
         match state.plan(id)?.kind {
             // A drain has nothing to stage.
-            Kind::Drain => move_node(state, context, id, name, |status| status.staged())?,
+            Kind::Drain => transition_node(state, context, id, name, |status| status.staged())?,
             Kind::Update | Kind::Restart | Kind::Rollback => stage(state, id, name)?,
         }
     }
@@ -147,7 +147,7 @@ pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refus
     let deadlines = plan.strategy.deadlines.clone();
     let hard_fork = plan.strategy.hard_fork;
     let hooks = plan.strategy.hooks.clone();
-    let restore = plan.restores(name);
+    let restore = plan.backup_to_restore(name);
     let data = data_checks::policy(plan, name, false);
     let restart = plan.kind == Kind::Restart;
     let node = state.node_mut(name)?;
@@ -167,8 +167,8 @@ pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refus
         restore,
         data,
     });
-    node.answered = None;
-    node.open.clear();
+    node.result = None;
+    node.open_permits.clear();
     Ok(())
 }
 
@@ -176,23 +176,23 @@ pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refus
 ///
 /// Active plans share the cluster's slots but must not share nodes, because each would overwrite
 /// the other's intents. A hard fork or a drain must be the only active plan.
-pub fn apart(
+pub fn check_no_conflict(
     state: &State,
     kind: Kind,
     strategy: &Strategy,
     names: &BTreeSet<NodeName>,
 ) -> Result<(), Refusal> {
-    let is_alone = |kind: Kind, strategy: &Strategy| kind == Kind::Drain || strategy.hard_fork;
-    let in_the_way = |live: &&Plan| {
-        is_alone(kind, strategy)
-            || is_alone(live.kind, &live.strategy)
+    let is_exclusive = |kind: Kind, strategy: &Strategy| kind == Kind::Drain || strategy.hard_fork;
+    let conflicts = |live: &&Plan| {
+        is_exclusive(kind, strategy)
+            || is_exclusive(live.kind, &live.strategy)
             || live.nodes.keys().any(|name| names.contains(name))
     };
-    let live = state.live_plans().find(in_the_way);
+    let live = state.live_plans().find(conflicts);
     live.map_or(Ok(()), |live| Err(Refusal::PlanLive { plan: live.id }))
 }
 
-pub fn no_live_plan(state: &State) -> Result<(), Refusal> {
+pub fn check_no_active_plan(state: &State) -> Result<(), Refusal> {
     state
         .live_plan()
         .map_or(Ok(()), |live| Err(Refusal::PlanLive { plan: live.id }))
@@ -203,7 +203,7 @@ pub fn no_live_plan(state: &State) -> Result<(), Refusal> {
 /// A node that an earlier plan left out of service blocks new plans, unless they include it and its
 /// host is idle. Without that exception, the node would block the very rollback that replaces the
 /// release that keeps it down.
-pub fn ready_to_start(state: &State, names: &BTreeSet<NodeName>) -> Result<(), Refusal> {
+pub fn check_ready_to_start(state: &State, names: &BTreeSet<NodeName>) -> Result<(), Refusal> {
     let mut blocked = Vec::new();
     if state.head.membership.is_changing() {
         blocked.push(BlockedGate::new(
@@ -211,11 +211,11 @@ pub fn ready_to_start(state: &State, names: &BTreeSet<NodeName>) -> Result<(), R
             "a membership change is in progress",
         ));
     }
-    let at_rest = |node: &Node| node.answered.is_some() && node.open.is_empty();
+    let is_idle = |node: &Node| node.result.is_some() && node.open_permits.is_empty();
     let blocks = |node: &&Node| {
-        let goes_along = names.contains(&node.name) && at_rest(node);
-        let is_in_hand = state.live_plan_of(&node.name).is_some();
-        node.slot.is_some() && !goes_along && !is_in_hand
+        let is_included = names.contains(&node.name) && is_idle(node);
+        let is_in_active_plan = state.live_plan_of(&node.name).is_some();
+        node.slot.is_some() && !is_included && !is_in_active_plan
     };
     for node in state.nodes.values().filter(blocks) {
         let detail = format!(

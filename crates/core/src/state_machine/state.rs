@@ -16,12 +16,12 @@ use crate::access::token::Token;
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName, PlanId, SnapshotId};
 use crate::base::version;
-use crate::cache::Floor;
-use crate::fleet::ca_replacement::Replacement;
+use crate::cache::CacheFloor;
+use crate::fleet::ca_replacement::CaRotation;
 use crate::fleet::node::Node;
 use crate::plans::hold::Hold;
 use crate::plans::plan::{Plan, Status};
-use crate::plans::spec::Uploaded;
+use crate::plans::spec::UploadedRelease;
 use crate::releases::quarantine::Quarantine;
 use crate::releases::repository::Repository;
 use crate::scopes::Scope;
@@ -31,7 +31,7 @@ macro_rules! state {
     ($($table:ident: $row:ty,)*) => {
         #[derive(Debug, Clone, Default, PartialEq)]
         pub struct State {
-            pub head: Head,
+            pub head: ClusterMeta,
             $(pub $table: Table<$row>,)*
         }
 
@@ -56,13 +56,13 @@ state! {
     quarantine: Quarantine,
     snapshots: Snapshot,
     scopes: Scope,
-    floors: Floor,
-    uploads: Uploaded,
+    floors: CacheFloor,
+    uploads: UploadedRelease,
 }
 
 /// The part of the state that is not in a table. It is stored as one row.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Head {
+pub struct ClusterMeta {
     pub cluster: Option<Cluster>,
     pub clock: Clock,
     pub term: Term,
@@ -104,7 +104,7 @@ pub struct Head {
     pub invalidated: u64,
     /// The CA rotation in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub authority: Option<Replacement>,
+    pub authority: Option<CaRotation>,
     /// The holds on rolling updates, by holder. May include expired ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holds: BTreeMap<String, Hold>,
@@ -229,7 +229,7 @@ impl State {
     /// Returns the active plans, which have started and not ended. The cost does not grow with the
     /// number of finished plans.
     pub fn live_plans(&self) -> impl Iterator<Item = &Plan> {
-        self.plans.open().filter(|plan| plan.status.is_live())
+        self.plans.open().filter(|plan| plan.status.is_active())
     }
 
     /// Returns the oldest active plan, if any. `plan_start::check_no_conflict` defines which plans
@@ -253,14 +253,14 @@ impl State {
     ///
     /// That is the case while a plan is running, a rollback notice is counting down, a node of an
     /// active plan may be down, or a state snapshot is open.
-    pub fn waits_for_run(&self) -> bool {
-        let moves = |plan: &Plan| {
+    pub fn has_pending_deadline(&self) -> bool {
+        let is_running = |plan: &Plan| {
             let moving = matches!(plan.status, Status::InProgress | Status::RollingBack);
             moving || plan.notice_until_run_ms.is_some()
         };
-        let in_hand = |node: &Node| node.slot.is_some();
-        self.live_plans().any(moves)
-            || self.live_plan().is_some() && self.nodes.values().any(in_hand)
+        let holds_slot = |node: &Node| node.slot.is_some();
+        self.live_plans().any(is_running)
+            || self.live_plan().is_some() && self.nodes.values().any(holds_slot)
             || self.snapshots.open().next().is_some()
     }
 
@@ -293,11 +293,11 @@ impl State {
     /// Returns the actor's name as it is stored. The name stays readable after the node or token is
     /// removed.
     pub fn name_of(&self, actor: &Principal) -> String {
-        self.name_at(actor, None)
+        self.name_with_hint(actor, None)
     }
 
     /// Like `name_of`, but checks the node `likely` first to avoid a scan of all nodes.
-    pub fn name_at(&self, actor: &Principal, likely: Option<&NodeName>) -> String {
+    pub fn name_with_hint(&self, actor: &Principal, likely: Option<&NodeName>) -> String {
         let likely = likely.and_then(|name| self.nodes.get(name));
         let mut nodes = likely.into_iter().chain(self.nodes.values());
         let mut node = |member| match nodes.find(|node| node.member == member) {
@@ -319,14 +319,20 @@ impl State {
     }
 
     /// Returns the nodes other than `except` that hold a slot, and so may be down.
-    pub fn slots_besides<'a>(&'a self, except: &'a NodeName) -> impl Iterator<Item = &'a Node> {
+    pub fn other_slot_holders<'a>(
+        &'a self,
+        except: &'a NodeName,
+    ) -> impl Iterator<Item = &'a Node> {
         self.nodes
             .values()
             .filter(move |node| node.slot.is_some() && node.name != *except)
     }
 
     /// Returns the nodes other than `except` that hold no slot. Only these can count as available.
-    pub fn slots_free_nodes<'a>(&'a self, except: &'a NodeName) -> impl Iterator<Item = &'a Node> {
+    pub fn other_nodes_without_slot<'a>(
+        &'a self,
+        except: &'a NodeName,
+    ) -> impl Iterator<Item = &'a Node> {
         self.nodes
             .values()
             .filter(move |node| node.slot.is_none() && node.name != *except)
@@ -437,7 +443,7 @@ impl Row for Scope {
     }
 }
 
-impl Row for Floor {
+impl Row for CacheFloor {
     type Key = String;
     const KIND: &'static str = "floor";
 
@@ -450,7 +456,7 @@ impl Row for Floor {
     }
 }
 
-impl Row for Uploaded {
+impl Row for UploadedRelease {
     type Key = u64;
     const KIND: &'static str = "upload";
 

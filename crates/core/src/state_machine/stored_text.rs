@@ -9,7 +9,7 @@
 //!
 //! The rule also covers stored text that is not in this table because it is the same in every
 //! version, and whatever is formatted into it: `format_names`, `format_duration`, the actor names
-//! from `journal::record`, `without_secrets`, `Digest::short`, `Deadlines::changes`, and the names
+//! from `journal::record`, `redact_url`, `Digest::short`, `Deadlines::changes`, and the names
 //! of statuses, steps, failure classes, roles and labels. Never store the `Display` output of a
 //! `Refusal`, `BlockedGate` or `Quarantine`, which may change in any release.
 //!

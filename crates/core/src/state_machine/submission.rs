@@ -50,8 +50,10 @@ pub struct Position {
 /// at most `RUN_STEP_MAX` past the last applied entry, however many entries are pending. Otherwise
 /// the entries queued during an outage would exhaust the hosts' deadlines as soon as they commit.
 pub fn run_ms(elapsed_ms: u64, since_applied_ms: u64) -> Option<u64> {
-    let told_ms = since_applied_ms.saturating_sub(elapsed_ms);
-    let counts_ms = since_applied_ms.min(RUN_STEP_MAX.0).saturating_sub(told_ms);
+    let pending_ms = since_applied_ms.saturating_sub(elapsed_ms);
+    let counts_ms = since_applied_ms
+        .min(RUN_STEP_MAX.0)
+        .saturating_sub(pending_ms);
     (counts_ms < elapsed_ms.min(RUN_STEP_MAX.0)).then_some(counts_ms)
 }
 
@@ -62,7 +64,7 @@ mod tests {
     /// Entries that waited 17 s for a majority must not make a host miss its deadline when they are
     /// applied.
     #[test]
-    fn run_goes_on_for_one_step_after_what_was_applied() {
+    fn run_time_advances_one_step_past_last_applied_entry() {
         // No entry is pending, so there is no cap. `apply` limits the step itself.
         for elapsed_ms in [0, 900, 2_000, 60_000] {
             assert_eq!(run_ms(elapsed_ms, elapsed_ms), None);

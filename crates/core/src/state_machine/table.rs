@@ -186,7 +186,10 @@ impl<R: Row> Rows for Table<R> {
             if !row.is_some_and(R::is_open) {
                 self.open.remove(&key);
             }
-            changes.extend(below::<R>(&key, R::changes(before.as_ref(), row)?));
+            changes.extend(with_row_prefix::<R>(
+                &key,
+                R::changes(before.as_ref(), row)?,
+            ));
         }
         Ok(changes)
     }
@@ -194,7 +197,7 @@ impl<R: Row> Rows for Table<R> {
     fn all(&self) -> Result<Vec<Stored>, String> {
         let mut all = Vec::new();
         for (key, row) in &self.rows {
-            let whole = below::<R>(key, R::changes(None, Some(row))?);
+            let whole = with_row_prefix::<R>(key, R::changes(None, Some(row))?);
             all.extend(whole.filter_map(|(key, value)| Some((key, value?))));
         }
         Ok(all)
@@ -220,7 +223,7 @@ impl<R: Row> Rows for Table<R> {
 }
 
 /// Prefixes the relative keys of `changes` with the row's stored key.
-fn below<R: Row>(key: &R::Key, changes: Vec<Change>) -> impl Iterator<Item = Change> {
+fn with_row_prefix<R: Row>(key: &R::Key, changes: Vec<Change>) -> impl Iterator<Item = Change> {
     let key = stored_key::<R>(key);
     changes
         .into_iter()
@@ -232,7 +235,7 @@ fn stored_key<R: Row>(key: &R::Key) -> Vec<u8> {
 }
 
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::with_capacity(packed::USUAL_BYTES);
+    let mut bytes = Vec::with_capacity(packed::INITIAL_CAPACITY);
     rmp_serde::encode::write_named(&mut bytes, value)
         .map_err(|error| format!("failed to encode a row: {error}"))?;
     Ok(bytes)

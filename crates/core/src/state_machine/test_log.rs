@@ -11,7 +11,7 @@ use crate::base::digest::Digest;
 use crate::base::ids::{Generation, MemberId, NodeName, PlanId};
 use crate::fleet::intent::{Evidence, Permit, PermitKind};
 use crate::fleet::node::Node;
-use crate::fleet::observation::{Answer, Database, Observation, Rejoin, Report};
+use crate::fleet::observation::{Database, IntentResult, Observation, Rejoin, Report};
 use crate::journal::fact::Fact;
 use crate::plans::gates::Gate;
 use crate::plans::plan::{Plan, Scope, Status};
@@ -32,7 +32,7 @@ pub const ALLOWED: &str = "https://a.example/";
 const LEADER: MemberId = MemberId(1);
 
 /// A cluster state, with the term and wall time to use for the next entry.
-pub struct Log {
+pub struct TestCluster {
     pub state: State,
     pub term: u64,
     pub wall_ms: u64,
@@ -40,17 +40,17 @@ pub struct Log {
     pub facts: Vec<Fact>,
 }
 
-impl Log {
+impl TestCluster {
     /// Forms a cluster of `nodes` voters, which `n1` leads.
-    pub fn of(nodes: u64) -> Self {
+    pub fn with_nodes(nodes: u64) -> Self {
         let mut log = Self {
             state: State::default(),
             term: 7,
             wall_ms: WALL,
             facts: Vec::new(),
         };
-        log.lead(Command::OpenTerm(OpenTerm { idle_ms: None }));
-        log.lead(Command::FormCluster(founder()));
+        log.apply_as_leader(Command::OpenTerm(OpenTerm { idle_ms: None }));
+        log.apply_as_leader(Command::FormCluster(form_cluster()));
         let founded = log.node(1).clone();
         for number in 1..=nodes {
             let node = Node {
@@ -78,16 +78,17 @@ impl Log {
                 },
             )
             .unwrap();
-            log.answer(number, Answer::Staged, false).unwrap();
+            log.answer(number, IntentResult::Staged, false).unwrap();
         }
         log
     }
 
     /// Forms a cluster and starts a plan that no node has staged yet.
     pub fn staging(nodes: u64, strategy: Strategy) -> Self {
-        let mut log = Self::of(nodes);
-        log.order(Command::CreatePlan(spec(strategy))).unwrap();
-        log.order(execute()).unwrap();
+        let mut log = Self::with_nodes(nodes);
+        log.apply_as_operator(Command::CreatePlan(spec(strategy)))
+            .unwrap();
+        log.apply_as_operator(execute()).unwrap();
         log
     }
 
@@ -100,7 +101,7 @@ impl Log {
     }
 
     /// Applies one log entry that `actor` proposed.
-    pub fn enter(&mut self, actor: Principal, command: Command) -> Result<Reply, Refusal> {
+    pub fn apply_as(&mut self, actor: Principal, command: Command) -> Result<Reply, Refusal> {
         let submission = Submission {
             elapsed_ms: 0,
             run_ms: None,
@@ -120,30 +121,30 @@ impl Log {
         outcome.result
     }
 
-    pub fn member_says(&mut self, number: u64, command: Command) -> Result<Reply, Refusal> {
+    pub fn apply_as_member(&mut self, number: u64, command: Command) -> Result<Reply, Refusal> {
         let member = MemberId(number);
-        self.enter(Principal::Member { member }, command)
+        self.apply_as(Principal::Member { member }, command)
     }
 
-    pub fn order(&mut self, command: Command) -> Result<Reply, Refusal> {
+    pub fn apply_as_operator(&mut self, command: Command) -> Result<Reply, Refusal> {
         let id = "operator".to_owned();
         let role = Role::Operator;
-        self.enter(Principal::Token { id, role }, command)
+        self.apply_as(Principal::Token { id, role }, command)
     }
 
     /// Applies a command from the leader and asserts that it is accepted.
-    pub fn lead(&mut self, command: Command) {
-        let result = self.member_says(LEADER.0, command);
+    pub fn apply_as_leader(&mut self, command: Command) {
+        let result = self.apply_as_member(LEADER.0, command);
         assert!(result.is_ok(), "{result:?}");
     }
 
     /// Returns the rejection, if any, that this member's command would get. Does not change the
     /// state.
-    pub fn refuses(&self, number: u64, command: Command) -> Option<Refusal> {
-        self.again().member_says(number, command).err()
+    pub fn rejection(&self, number: u64, command: Command) -> Option<Refusal> {
+        self.fork().apply_as_member(number, command).err()
     }
 
-    pub fn again(&self) -> Self {
+    pub fn fork(&self) -> Self {
         Self {
             state: self.state.clone(),
             facts: Vec::new(),
@@ -161,36 +162,41 @@ impl Log {
             database: node.database.clone(),
             report,
         };
-        self.member_says(number, Command::Observe(seen))
+        self.apply_as_member(number, Command::Observe(seen))
     }
 
-    pub fn answer(&mut self, number: u64, answer: Answer, acted: bool) -> Result<Reply, Refusal> {
+    pub fn answer(
+        &mut self,
+        number: u64,
+        answer: IntentResult,
+        acted: bool,
+    ) -> Result<Reply, Refusal> {
         self.report(number, Report::Answered { answer, acted })
     }
 
     /// Grants the node's update and accepts its drain and restart permits, which takes it past its
     /// commit point.
-    pub fn works(&mut self, number: u64) {
-        self.lead(self.grant(number, Purpose::Update, &[]));
+    pub fn start_update(&mut self, number: u64) {
+        self.apply_as_leader(self.grant(number, Purpose::Update, &[]));
         self.permit(number, PermitKind::Drain).unwrap();
         self.permit(number, PermitKind::Restart).unwrap();
     }
 
     /// Runs the node's update to a successful result.
     pub fn update(&mut self, number: u64) {
-        self.works(number);
+        self.start_update(number);
         self.node(number).database = healthy(new());
         self.answer(number, updated(), true).unwrap();
     }
 
     /// Applies the node's first request for this permit.
     pub fn permit(&mut self, number: u64, kind: PermitKind) -> Result<Reply, Refusal> {
-        let permit = self.first(number, kind);
-        self.member_says(number, permit)
+        let permit = self.permit_request(number, kind);
+        self.apply_as_member(number, permit)
     }
 
     /// Builds the node's first request for this permit.
-    pub fn first(&self, number: u64, kind: PermitKind) -> Command {
+    pub fn permit_request(&self, number: u64, kind: PermitKind) -> Command {
         let node = &self.state.nodes[&name(number)];
         let permit = Permit {
             generation: node.generation,
@@ -202,11 +208,11 @@ impl Log {
     }
 
     /// Builds a grant whose evidence covers all nodes and shows the listed ones as unhealthy.
-    pub fn grant(&self, number: u64, purpose: Purpose, sick: &[u64]) -> Command {
-        let sick: BTreeSet<NodeName> = sick.iter().map(|number| name(*number)).collect();
+    pub fn grant(&self, number: u64, purpose: Purpose, unhealthy: &[u64]) -> Command {
+        let unhealthy: BTreeSet<NodeName> = unhealthy.iter().map(|number| name(*number)).collect();
         let seen = |node: &NodeName| Evidence {
             node: node.clone(),
-            healthy: !sick.contains(node),
+            healthy: !unhealthy.contains(node),
             age_ms: 100,
         };
         Command::Grant(Grant {
@@ -221,8 +227,8 @@ impl Log {
     }
 
     /// Returns the safety check, if any, that would block this command from the leader.
-    pub fn shut(&self, command: Command) -> Option<Gate> {
-        match self.refuses(LEADER.0, command) {
+    pub fn blocking_gate(&self, command: Command) -> Option<Gate> {
+        match self.rejection(LEADER.0, command) {
             Some(Refusal::GateShut { blocked }) => Some(blocked.gate),
             _ => None,
         }
@@ -230,7 +236,7 @@ impl Log {
 
     /// Whether this command from the leader would be rejected as a stale decision.
     pub fn is_stale(&self, command: Command) -> bool {
-        let refused = self.refuses(LEADER.0, command);
+        let refused = self.rejection(LEADER.0, command);
         matches!(refused, Some(Refusal::StaleDecision { .. }))
     }
 
@@ -247,8 +253,8 @@ impl Log {
     }
 
     /// Returns the nodes that the plan's rollback covers, if it has one.
-    pub fn scope(&self) -> Option<Scope> {
-        let turn = self.state.plans[&PLAN].turn.as_ref();
+    pub fn rollback_scope(&self) -> Option<Scope> {
+        let turn = self.state.plans[&PLAN].rollback.as_ref();
         turn.map(|turn| turn.scope.clone())
     }
 
@@ -259,7 +265,7 @@ impl Log {
 
     /// Returns the name of the node's status in the plan, followed by the failure class if there is
     /// one.
-    pub fn stands(&self, number: u64) -> String {
+    pub fn node_status(&self, number: u64) -> String {
         let progress = &self.state.plans[&PLAN].nodes[&name(number)];
         match &progress.status {
             progress::Status::Failed { class, .. } => format!("Failed {class}"),
@@ -303,9 +309,9 @@ pub fn healthy(binary: Binary) -> Database {
     }
 }
 
-pub fn updated() -> Answer {
+pub fn updated() -> IntentResult {
     let rejoin = Rejoin::Peers;
-    Answer::Updated { rejoin }
+    IntentResult::Updated { rejoin }
 }
 
 pub fn release() -> Release {
@@ -338,7 +344,7 @@ pub fn execute() -> Command {
     })
 }
 
-fn founder() -> FormCluster {
+fn form_cluster() -> FormCluster {
     FormCluster {
         cluster: "c".to_owned(),
         node: name(1),

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aegis_updates_http_client as outgoing;
-use aegis_updates_http_client::Trust;
+use aegis_updates_http_client::TlsTrust;
 use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder, StatusCode};
 use serde_json::Value;
@@ -15,22 +15,22 @@ use super::Error;
 const BODY_MAX: usize = 4 << 20;
 
 /// A response whose body has been read into memory.
-pub struct Answer {
+pub struct BufferedResponse {
     pub url: String,
     pub status: StatusCode,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl BufferedResponse {
     pub fn json(&self) -> Result<Value, Error> {
-        serde_json::from_slice(&self.body).map_err(|error| Error::NotUnderstood {
+        serde_json::from_slice(&self.body).map_err(|error| Error::InvalidResponse {
             url: self.url.clone(),
             why: error.to_string(),
         })
     }
 
     /// Returns an error unless the status is 2xx.
-    pub fn success(self) -> Result<Self, Error> {
+    pub fn require_success(self) -> Result<Self, Error> {
         if self.status.is_success() {
             Ok(self)
         } else {
@@ -42,7 +42,7 @@ impl Answer {
     }
 }
 
-pub fn client(timeout: Duration, trust: Trust) -> Result<Client, Error> {
+pub fn client(timeout: Duration, trust: TlsTrust) -> Result<Client, Error> {
     outgoing::builder(trust)
         .redirect(Policy::none())
         .timeout(timeout)
@@ -53,8 +53,8 @@ pub fn client(timeout: Duration, trust: Trust) -> Result<Client, Error> {
         .map_err(Error::Client)
 }
 
-pub async fn send(request: RequestBuilder, url: &str) -> Result<Answer, Error> {
-    let failed = |source: reqwest::Error| Error::NoAnswer {
+pub async fn send(request: RequestBuilder, url: &str) -> Result<BufferedResponse, Error> {
+    let failed = |source: reqwest::Error| Error::NoResponse {
         url: url.to_owned(),
         // The error message already includes the URL.
         source: source.without_url(),
@@ -64,14 +64,14 @@ pub async fn send(request: RequestBuilder, url: &str) -> Result<Answer, Error> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(failed)? {
         if body.len() + chunk.len() > BODY_MAX {
-            return Err(Error::NotUnderstood {
+            return Err(Error::InvalidResponse {
                 url: url.to_owned(),
                 why: format!("the body exceeds {BODY_MAX} bytes"),
             });
         }
         body.extend_from_slice(&chunk);
     }
-    Ok(Answer {
+    Ok(BufferedResponse {
         url: url.to_owned(),
         status,
         body,

@@ -2,21 +2,21 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_http_client::cause;
+use aegis_updates_http_client::root_cause;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("failed to create the HTTP client for the database")]
     Client(#[source] reqwest::Error),
     #[error("{url} {}", silence(.source))]
-    NoAnswer { url: String, source: reqwest::Error },
+    NoResponse { url: String, source: reqwest::Error },
     #[error("{url} returned HTTP status {status}")]
     UnexpectedStatus { url: String, status: u16 },
     #[error("invalid response from {url}: {why}")]
-    NotUnderstood { url: String, why: String },
+    InvalidResponse { url: String, why: String },
     /// The response body reports a failure, even if the status is 200.
     #[error("{url} rejected the request: {message}")]
-    SaidNo { url: String, message: String },
+    Rejected { url: String, message: String },
     #[error(
         "{url} rejected the login with HTTP status {status}; check the configured database credentials"
     )]
@@ -26,13 +26,13 @@ pub enum Error {
     #[error("the setting `{setting}` {why}")]
     BadSetting { setting: &'static str, why: String },
     #[error("adapter_cannot: this database cannot {what}")]
-    AdapterCannot { what: &'static str },
+    Unsupported { what: &'static str },
 }
 
 fn silence(source: &reqwest::Error) -> String {
     if source.is_timeout() {
         "timed out".to_owned()
     } else {
-        format!("is unreachable: {}", cause(source))
+        format!("is unreachable: {}", root_cause(source))
     }
 }

@@ -33,7 +33,7 @@ pub struct HealthSample {
 }
 
 impl HealthSample {
-    pub fn sick(detail: impl Into<String>) -> Self {
+    pub fn unhealthy(detail: impl Into<String>) -> Self {
         Self {
             healthy: false,
             version: None,
@@ -52,7 +52,7 @@ pub struct Peer {
 
 /// This node's entry in a peer database's list of members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seen {
+pub struct PeerView {
     pub online: bool,
     /// Unix milliseconds on that peer's clock. Comparable only with other values from the same
     /// peer.
@@ -76,7 +76,7 @@ pub enum Flush {
     /// The database has flushed on request.
     Done,
     /// The database flushes when it stops, so no request was sent.
-    ByStop,
+    OnStop,
 }
 
 /// The client for this host's database.
@@ -144,7 +144,7 @@ impl Adapter {
 
     pub async fn flush(&self) -> Result<Flush, Error> {
         match self {
-            Self::Aegis(_) => Ok(Flush::ByStop),
+            Self::Aegis(_) => Ok(Flush::OnStop),
             Self::Http(http) => http.flush().await,
         }
     }
@@ -169,7 +169,7 @@ impl Adapter {
     pub fn can_delegate(&self) -> Result<(), Error> {
         match self {
             Self::Http(http) if http.can_delegate() => Ok(()),
-            _ => Err(Error::AdapterCannot {
+            _ => Err(Error::Unsupported {
                 what: "hand over in-flight work to the new process; use `--in-flight drain` or `--in-flight abort`",
             }),
         }
@@ -183,12 +183,12 @@ impl Adapter {
     }
 
     /// Whether the database can serve clients even while its peers do not see it.
-    pub const fn serves_alone(&self) -> bool {
+    pub const fn serves_without_peers(&self) -> bool {
         matches!(self, Self::Aegis(_))
     }
 
     /// Returns this node's entry in the member list of `peer`, or `None` if it is not listed.
-    pub async fn peer_view(&self, peer: &Peer) -> Result<Option<Seen>, Error> {
+    pub async fn peer_view(&self, peer: &Peer) -> Result<Option<PeerView>, Error> {
         match self {
             Self::Aegis(aegis) => aegis.peer_view(peer).await,
             Self::Http(_) => Ok(None),

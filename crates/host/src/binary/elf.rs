@@ -29,7 +29,7 @@ const TYPE_SHARED: u16 = 3;
 const SECTION_NOBITS: u32 = 8;
 
 /// The number of leading bytes needed to read `e_machine`.
-pub const MACHINE_ENDS: u64 = 20;
+pub const MACHINE_FIELD_END: u64 = 20;
 
 /// Whether a file that begins with `start` is an ELF file for this architecture.
 pub fn is_for_this_machine(start: &[u8]) -> bool {
@@ -60,7 +60,7 @@ impl Reader<'_> {
             return Err(self
                 .not_elf("it is neither an ELF file nor an archive (.tar.gz, .tar.zst or .zip)"));
         }
-        self.within("ELF header", 0, HEADER_LENGTH, length)?;
+        self.check_range("ELF header", 0, HEADER_LENGTH, length)?;
         let header = magic;
         let machine = u16_at(&header, 18);
         if machine != MACHINE {
@@ -77,11 +77,11 @@ impl Reader<'_> {
                 self.not_elf("it is not an executable (it may be an object file or a core dump)")
             );
         }
-        self.segments(&header, length)?;
-        self.sections(&header, length)
+        self.check_segments(&header, length)?;
+        self.check_sections(&header, length)
     }
 
-    fn segments(&self, header: &[u8], length: u64) -> Result<(), Error> {
+    fn check_segments(&self, header: &[u8], length: u64) -> Result<(), Error> {
         let (offset, size, count) = (u64_at(header, 32), u16_at(header, 54), u16_at(header, 56));
         if count == 0 || u64::from(size) != SEGMENT_LENGTH {
             return Err(
@@ -89,17 +89,17 @@ impl Reader<'_> {
             );
         }
         let table_length = SEGMENT_LENGTH * u64::from(count);
-        self.within("program header table", offset, table_length, length)?;
+        self.check_range("program header table", offset, table_length, length)?;
         let table = self.bytes(offset, table_length)?;
         for segment in table.chunks_exact(SEGMENT_LENGTH as usize) {
-            self.within("segment", u64_at(segment, 8), u64_at(segment, 32), length)?;
+            self.check_range("segment", u64_at(segment, 8), u64_at(segment, 32), length)?;
         }
         Ok(())
     }
 
     /// Checks the section table. A linker writes it last, so a truncated file almost always loses
     /// it.
-    fn sections(&self, header: &[u8], length: u64) -> Result<(), Error> {
+    fn check_sections(&self, header: &[u8], length: u64) -> Result<(), Error> {
         let (offset, size, count) = (u64_at(header, 40), u16_at(header, 58), u16_at(header, 60));
         if offset == 0 || count == 0 {
             return Ok(());
@@ -108,17 +108,23 @@ impl Reader<'_> {
             return Err(self.not_elf("its section headers have an unsupported format"));
         }
         let table_length = SECTION_LENGTH * u64::from(count);
-        self.within("section header table", offset, table_length, length)?;
+        self.check_range("section header table", offset, table_length, length)?;
         let table = self.bytes(offset, table_length)?;
         for section in table.chunks_exact(SECTION_LENGTH as usize) {
             if u32_at(section, 4) != SECTION_NOBITS {
-                self.within("section", u64_at(section, 24), u64_at(section, 32), length)?;
+                self.check_range("section", u64_at(section, 24), u64_at(section, 32), length)?;
             }
         }
         Ok(())
     }
 
-    fn within(&self, what: &'static str, offset: u64, size: u64, length: u64) -> Result<(), Error> {
+    fn check_range(
+        &self,
+        what: &'static str,
+        offset: u64,
+        size: u64,
+        length: u64,
+    ) -> Result<(), Error> {
         match offset.checked_add(size) {
             Some(end) if end <= length => Ok(()),
             end => Err(Error::Truncated {
@@ -176,30 +182,30 @@ mod tests {
 
     use super::*;
 
-    fn judge(bytes: &[u8]) -> Result<(), Error> {
+    fn check_bytes(bytes: &[u8]) -> Result<(), Error> {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("binary");
         fs::write(&path, bytes).unwrap();
         check(&File::open(&path).unwrap(), &path)
     }
 
-    fn own() -> Vec<u8> {
+    fn host_binary() -> Vec<u8> {
         fs::read("/bin/true").unwrap()
     }
 
     #[test]
-    fn a_program_of_this_host_passes_also_with_bytes_after_its_end() {
-        let mut bytes = own();
-        judge(&bytes).unwrap();
+    fn host_binary_passes_even_with_trailing_bytes() {
+        let mut bytes = host_binary();
+        check_bytes(&bytes).unwrap();
         bytes.extend_from_slice(b"a trailer");
-        judge(&bytes).unwrap();
+        check_bytes(&bytes).unwrap();
     }
 
     #[test]
-    fn a_program_cut_anywhere_is_truncated_or_no_program() {
-        let whole = own();
+    fn truncation_is_detected_at_any_length() {
+        let whole = host_binary();
         for length in (0..whole.len()).step_by(509).chain([whole.len() - 1]) {
-            let error = judge(&whole[..length]).unwrap_err();
+            let error = check_bytes(&whole[..length]).unwrap_err();
             let expected = match length {
                 0..4 => matches!(error, Error::NotElf { .. }),
                 _ => matches!(error, Error::Truncated { .. }),
@@ -209,14 +215,14 @@ mod tests {
     }
 
     #[test]
-    fn a_stripped_program_whose_segments_are_cut_is_truncated() {
-        let mut bytes = own();
+    fn truncation_is_detected_without_a_section_table() {
+        let mut bytes = host_binary();
         // Remove the section table, so that only the segments can reveal the truncation.
         bytes[40..48].fill(0);
         bytes[60..62].fill(0);
-        judge(&bytes).unwrap();
+        check_bytes(&bytes).unwrap();
         bytes.truncate(bytes.len() / 2);
-        let error = judge(&bytes).unwrap_err();
+        let error = check_bytes(&bytes).unwrap_err();
         assert!(
             matches!(
                 error,
@@ -230,14 +236,14 @@ mod tests {
     }
 
     #[test]
-    fn another_machine_is_named() {
+    fn other_architecture_is_reported() {
         for other in [3u16, 40, 183, 62, 8]
             .into_iter()
             .filter(|other| *other != MACHINE)
         {
-            let mut bytes = own();
+            let mut bytes = host_binary();
             bytes[18..20].copy_from_slice(&other.to_le_bytes());
-            let error = judge(&bytes).unwrap_err();
+            let error = check_bytes(&bytes).unwrap_err();
             assert!(
                 matches!(error, Error::WrongMachine { found, .. } if found == other),
                 "{error}"
@@ -246,10 +252,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_program_is_refused() {
-        let mut object = own();
+    fn non_executables_are_rejected() {
+        let mut object = host_binary();
         object[16] = 1;
-        let mut narrow = own();
+        let mut narrow = host_binary();
         narrow[4] = 1;
         for bytes in [
             b"#!/bin/sh\nexit 0\n".to_vec(),
@@ -257,15 +263,15 @@ mod tests {
             object,
             narrow,
         ] {
-            let error = judge(&bytes).unwrap_err();
+            let error = check_bytes(&bytes).unwrap_err();
             assert!(matches!(error, Error::NotElf { .. }), "{error}");
         }
     }
 
     #[test]
-    fn offsets_that_overflow_are_truncation_and_no_panic() {
-        let mut bytes = own();
+    fn overflowing_offsets_are_reported_as_truncation() {
+        let mut bytes = host_binary();
         bytes[32..40].fill(0xff);
-        assert!(matches!(judge(&bytes), Err(Error::Truncated { .. })));
+        assert!(matches!(check_bytes(&bytes), Err(Error::Truncated { .. })));
     }
 }

@@ -9,23 +9,23 @@ use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::plans::origins::NotAllowed;
 
 use super::fetch::trouble;
-use super::fetch::trouble::Trouble;
-use super::room::Shortage;
+use super::fetch::trouble::FetchError;
+use super::room::SpaceShortage;
 use crate::files;
 
 /// Why an archive was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum ArchiveFault {
     /// The archive is truncated, corrupt or in an unsupported format.
-    Damaged,
+    Corrupt,
     /// The archive does not contain the expected binary, or contains several candidates.
-    NoProgram,
+    NoBinary,
     /// A path or link points outside the release directory.
-    Escapes,
+    PathEscape,
     /// An entry has an unsupported type, such as a device or a pipe.
-    Special,
+    SpecialFile,
     /// The unpacked content exceeds the size limit for a release.
-    Swells,
+    TooLarge,
 }
 
 /// An error from downloading, verifying, backing up or installing a binary.
@@ -38,7 +38,7 @@ pub enum Error {
     #[error(transparent)]
     Applying(files::Error),
     #[error("{0}")]
-    NoRoom(Shortage),
+    NoSpace(SpaceShortage),
     #[error("{0}")]
     UrlNotAllowed(NotAllowed),
     /// The source is unreachable, or the transfer was interrupted.
@@ -46,9 +46,9 @@ pub enum Error {
     Origin {
         url: String,
         doing: &'static str,
-        trouble: Trouble,
+        trouble: FetchError,
     },
-    #[error("{url} returned HTTP status {status}{}", trouble::hint(*.status, .proxy.as_deref()))]
+    #[error("{url} returned HTTP status {status}{}", trouble::status_hint(*.status, .proxy.as_deref()))]
     OriginRefused {
         url: String,
         status: u16,
@@ -69,7 +69,7 @@ pub enum Error {
     NotPublished { url: String, list: String },
     /// A setting in this host's `[origins]` configuration is invalid.
     #[error("invalid `origins.{key}`: {why}")]
-    Reach { key: &'static str, why: String },
+    InvalidConfig { key: &'static str, why: String },
     #[error("{url} is larger than the limit of {size_max} bytes")]
     TooLarge { url: String, size_max: u64 },
     #[error("the transfer of {url} is too slow: received only {received} bytes in {window:?}")]
@@ -90,7 +90,7 @@ pub enum Error {
         found: Digest,
     },
     #[error("invalid archive: {why}")]
-    Archive { fault: Fault, why: String },
+    Archive { fault: ArchiveFault, why: String },
     #[error("{} is not a valid Linux binary: {why}", .path.display())]
     NotElf { path: PathBuf, why: &'static str },
     #[error(
@@ -116,7 +116,7 @@ pub enum Error {
     /// The installed binary's owner, mode or an extended attribute could not be set on the new
     /// file.
     #[error("failed to preserve the {what} on {}", .path.display())]
-    AttributeNotKept {
+    AttributeNotPreserved {
         path: PathBuf,
         what: String,
         source: std::io::Error,
@@ -126,10 +126,10 @@ pub enum Error {
         "{} was modified by another process during installation",
         .path.display()
     )]
-    ChangedUnderneath { path: PathBuf },
+    ModifiedConcurrently { path: PathBuf },
     /// The deadline for the swap has passed. The installed binary is unchanged.
     #[error("the restart permit expired before the binary was replaced")]
-    TooLate,
+    PermitExpired,
     #[error("the test run of {} {outcome}: {output}", .path.display())]
     ProbeFailed {
         path: PathBuf,
@@ -143,7 +143,7 @@ impl Error {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Staging(_) | Self::Applying(_) => "file_unusable",
-            Self::NoRoom(_) => "no_room",
+            Self::NoSpace(_) => "no_room",
             Self::UrlNotAllowed(_) => "url_not_allowed",
             Self::Origin { .. } => "origin_unreachable",
             Self::OriginRefused { .. } => "origin_refused",
@@ -151,7 +151,7 @@ impl Error {
             Self::TooManyRedirects { .. } => "redirects_endless",
             Self::WebPage { .. } => "web_page",
             Self::NotPublished { .. } => "digest_not_published",
-            Self::Reach { .. } => "origins_unusable",
+            Self::InvalidConfig { .. } => "origins_unusable",
             Self::TooLarge { .. } => "download_too_large",
             Self::TooSlow { .. } => "download_too_slow",
             Self::DeadlinePassed { .. } => "download_too_late",
@@ -162,9 +162,9 @@ impl Error {
             Self::WrongMachine { .. } => "other_machine",
             Self::Truncated { .. } => "program_truncated",
             Self::NotPlain { .. } => "no_plain_file",
-            Self::AttributeNotKept { .. } => "attribute_not_kept",
-            Self::ChangedUnderneath { .. } => "changed_underneath",
-            Self::TooLate => "lease_ended",
+            Self::AttributeNotPreserved { .. } => "attribute_not_kept",
+            Self::ModifiedConcurrently { .. } => "changed_underneath",
+            Self::PermitExpired => "lease_ended",
             Self::ProbeFailed { .. } => "probe_failed",
         }
     }
@@ -173,12 +173,12 @@ impl Error {
     pub fn class(&self) -> Class {
         match self {
             Self::Staging(error) | Self::Applying(error) if error.is_disk_full() => Class::DiskFull,
-            Self::NoRoom(_) => Class::DiskFull,
+            Self::NoSpace(_) => Class::DiskFull,
             Self::Applying(_)
             | Self::NotPlain { .. }
-            | Self::AttributeNotKept { .. }
-            | Self::ChangedUnderneath { .. }
-            | Self::TooLate => Class::ApplyFailed,
+            | Self::AttributeNotPreserved { .. }
+            | Self::ModifiedConcurrently { .. }
+            | Self::PermitExpired => Class::ApplyFailed,
             Self::Staging(_)
             | Self::UrlNotAllowed(_)
             | Self::Origin { .. }
@@ -187,7 +187,7 @@ impl Error {
             | Self::TooManyRedirects { .. }
             | Self::WebPage { .. }
             | Self::NotPublished { .. }
-            | Self::Reach { .. }
+            | Self::InvalidConfig { .. }
             | Self::TooLarge { .. }
             | Self::TooSlow { .. }
             | Self::DeadlinePassed { .. }
@@ -204,20 +204,20 @@ impl Error {
     /// Whether the same operation may succeed later without operator action.
     pub fn is_worth_a_retry(&self) -> bool {
         match self {
-            Self::Origin { trouble, .. } => trouble.passes(),
+            Self::Origin { trouble, .. } => trouble.is_transient(),
             Self::TooSlow { .. }
             | Self::DeadlinePassed { .. }
             | Self::Busy { .. }
-            | Self::TooLate => true,
+            | Self::PermitExpired => true,
             Self::OriginRefused { status, .. } => *status >= 500 || *status == 429,
             Self::Staging(error) | Self::Applying(error) => !error.is_disk_full(),
-            Self::NoRoom(_)
+            Self::NoSpace(_)
             | Self::UrlNotAllowed(_)
             | Self::RedirectRefused { .. }
             | Self::TooManyRedirects { .. }
             | Self::WebPage { .. }
             | Self::NotPublished { .. }
-            | Self::Reach { .. }
+            | Self::InvalidConfig { .. }
             | Self::TooLarge { .. }
             // The download was complete, so a retry would fetch the same wrong content.
             | Self::DigestMismatch { .. }
@@ -226,8 +226,8 @@ impl Error {
             | Self::WrongMachine { .. }
             | Self::Truncated { .. }
             | Self::NotPlain { .. }
-            | Self::AttributeNotKept { .. }
-            | Self::ChangedUnderneath { .. }
+            | Self::AttributeNotPreserved { .. }
+            | Self::ModifiedConcurrently { .. }
             | Self::ProbeFailed { .. } => false,
         }
     }
@@ -241,14 +241,14 @@ impl Error {
     }
 }
 
-impl Fault {
+impl ArchiveFault {
     const fn code(self) -> &'static str {
         match self {
-            Self::Damaged => "archive_damaged",
-            Self::NoProgram => "archive_without_program",
-            Self::Escapes => "archive_escapes",
-            Self::Special => "archive_special_file",
-            Self::Swells => "archive_swells",
+            Self::Corrupt => "archive_damaged",
+            Self::NoBinary => "archive_without_program",
+            Self::PathEscape => "archive_escapes",
+            Self::SpecialFile => "archive_special_file",
+            Self::TooLarge => "archive_swells",
         }
     }
 }

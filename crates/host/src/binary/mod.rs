@@ -28,18 +28,18 @@ pub mod room;
 pub mod stage;
 pub mod verify;
 
-pub use error::{Error, Fault};
-pub use room::{require_room, require_writable, room};
+pub use error::{ArchiveFault, Error};
+pub use room::{free_space, require_space, require_writable};
 pub use stage::stage_binary;
-pub use verify::{Digests, Known, verify_sha256};
+pub use verify::{DigestCache, KnownDigest, verify_sha256};
 
 pub use self::fetch::download::download_binary;
 pub use self::fetch::origin::Client;
-pub use self::fetch::reach::Reach;
+pub use self::fetch::reach::FetchConfig;
 pub use self::fetch::source::Limits;
 pub use self::fetch::sums::published_digest;
 pub use self::install::apply::{
-    Applied, Prepared, apply_before, apply_binary, discard, installed_durably, lying, prepare,
-    prepared,
+    Applied, Prepared, apply_before, apply_binary, discard, find_any_prepared,
+    is_durably_installed, prepare, prepared,
 };
-pub use self::install::backup::{Running, backup_current_binary, kept_durably};
+pub use self::install::backup::{Running, backup_current_binary, has_durable_backup};

@@ -9,7 +9,7 @@ use std::path::Path;
 use aegis_updates_core::base::digest::Digest;
 use rustix::fs::OFlags;
 
-use super::verify::Identity;
+use super::verify::FileIdentity;
 use super::{Error, verify};
 use crate::files::at;
 
@@ -26,7 +26,7 @@ pub(super) fn digest_at(path: &Path) -> Result<Option<Digest>, Error> {
 /// Opens a plain file, and fails if it changes between the check and the open. Returns `None` if it
 /// does not exist.
 pub(super) fn open_plain(path: &Path) -> Result<Option<File>, Error> {
-    let Some(seen) = plain(path)? else {
+    let Some(seen) = plain_identity(path)? else {
         return Ok(None);
     };
     let file = OpenOptions::new()
@@ -35,8 +35,8 @@ pub(super) fn open_plain(path: &Path) -> Result<Option<File>, Error> {
         .open(path)
         .map_err(io_at("open", path))?;
     let opened = file.metadata().map_err(io_at("stat", path))?;
-    if Identity::of(&opened) != seen {
-        return Err(Error::ChangedUnderneath {
+    if FileIdentity::of(&opened) != seen {
+        return Err(Error::ModifiedConcurrently {
             path: path.to_owned(),
         });
     }
@@ -45,7 +45,7 @@ pub(super) fn open_plain(path: &Path) -> Result<Option<File>, Error> {
 
 /// Returns the identity of the plain file at `path`, or `None` if it does not exist. Any other kind
 /// of file is an error.
-pub(super) fn plain(path: &Path) -> Result<Option<Identity>, Error> {
+pub(super) fn plain_identity(path: &Path) -> Result<Option<FileIdentity>, Error> {
     let metadata = match fs::symlink_metadata(path) {
         Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -58,7 +58,7 @@ pub(super) fn plain(path: &Path) -> Result<Option<Identity>, Error> {
     } else if metadata.nlink() > 1 {
         "has multiple hard links; remove the other links"
     } else {
-        return Ok(Some(Identity::of(&metadata)));
+        return Ok(Some(FileIdentity::of(&metadata)));
     };
     Err(Error::NotPlain {
         path: path.to_owned(),

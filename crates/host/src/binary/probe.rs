@@ -24,7 +24,7 @@ const OUTPUT_MAX: usize = 2048;
 pub struct Probe {
     /// The arguments without the program name, such as `["--help"]`.
     pub arguments: Vec<String>,
-    pub time_box: Duration,
+    pub timeout: Duration,
     pub limits: ResourceLimits,
 }
 
@@ -33,7 +33,7 @@ impl Probe {
     pub fn new(arguments: Vec<String>) -> Self {
         Self {
             arguments,
-            time_box: Duration::from_secs(10),
+            timeout: Duration::from_secs(10),
             limits: ResourceLimits {
                 cpu_s: Some(10),
                 // Runtimes reserve address space that they never touch.
@@ -54,10 +54,10 @@ impl Probe {
         let failed = |outcome: String, output: &File| Error::ProbeFailed {
             path: binary.to_owned(),
             outcome,
-            output: last_words(output),
+            output: output_tail(output),
         };
         let staging = |doing| move |error| Error::Staging(at(doing, binary)(error));
-        let output = files::off_runtime(tempfile::tempfile).await;
+        let output = files::run_blocking(tempfile::tempfile).await;
         let output = output.map_err(staging("create an output file for"))?;
         let mut command = self
             .command(binary, &output, lock)
@@ -67,20 +67,20 @@ impl Probe {
             Err(error) => return Err(failed(format!("failed to start: {error}"), &output)),
         };
         let leader = child.id();
-        note(lock, leader).await?;
-        let ended = tokio::time::timeout(self.time_box, child.wait()).await;
+        record_process_group(lock, leader).await?;
+        let wait_result = tokio::time::timeout(self.timeout, child.wait()).await;
         if let Some(leader) = leader {
-            session::end_group(leader).map_err(staging("stop the test run of"))?;
+            session::kill_group(leader).map_err(staging("stop the test run of"))?;
         }
-        note(lock, None).await?;
-        match ended {
+        record_process_group(lock, None).await?;
+        match wait_result {
             Ok(Ok(status)) if status.success() => Ok(()),
             Ok(Ok(status)) => Err(failed(outcome_of(status), &output)),
             Ok(Err(error)) => Err(staging("wait for")(error)),
             Err(_) => {
                 child.wait().await.map_err(staging("wait for"))?;
                 Err(failed(
-                    format!("timed out after {:?}", self.time_box),
+                    format!("timed out after {:?}", self.timeout),
                     &output,
                 ))
             }
@@ -106,15 +106,18 @@ impl Probe {
             .stdout(output.try_clone()?)
             .stderr(output.try_clone()?)
             .kill_on_drop(true);
-        session::own_session(&mut command, self.limits, None);
+        session::set_new_session(&mut command, self.limits, None);
         Ok(command)
     }
 }
 
 /// Records the child's process group in the lock, so that a restarted daemon can find it.
-async fn note(lock: Option<&ExecutorLock>, leader: Option<u32>) -> Result<(), Error> {
+async fn record_process_group(
+    lock: Option<&ExecutorLock>,
+    leader: Option<u32>,
+) -> Result<(), Error> {
     match lock {
-        Some(lock) => lock.note_acting(leader).await.map_err(Error::Staging),
+        Some(lock) => lock.record_child(leader).await.map_err(Error::Staging),
         None => Ok(()),
     }
 }
@@ -129,7 +132,7 @@ fn outcome_of(status: ExitStatus) -> String {
 }
 
 /// Returns the end of the captured output.
-fn last_words(output: &File) -> String {
+fn output_tail(output: &File) -> String {
     let length = output.metadata().map_or(0, |metadata| metadata.len());
     let mut bytes = vec![0; OUTPUT_MAX];
     let start = length.saturating_sub(OUTPUT_MAX as u64);
@@ -147,10 +150,10 @@ fn last_words(output: &File) -> String {
 mod tests {
     use super::*;
 
-    async fn probe(script: &str, time_box: Duration) -> Result<(), Error> {
+    async fn probe(script: &str, timeout: Duration) -> Result<(), Error> {
         let arguments = vec!["-c".to_owned(), script.to_owned()];
         let probe = Probe {
-            time_box,
+            timeout,
             ..Probe::new(arguments)
         };
         probe.run(Path::new("/bin/sh"), None).await
@@ -159,7 +162,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(20);
 
     #[tokio::test]
-    async fn a_program_that_ends_well_passes_in_an_empty_environment() {
+    async fn probe_runs_with_an_empty_environment() {
         // The shell sets a few variables itself, such as `PWD`. Those of the test process must be
         // absent.
         probe("test -z \"$CARGO_MANIFEST_DIR$HOME$USER\"", LONG)
@@ -168,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_that_fails_is_quoted() {
+    async fn failure_includes_exit_status_and_output() {
         let error = probe("echo libfoo.so is missing >&2; exit 3", LONG)
             .await
             .unwrap_err();
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_that_hangs_is_ended_with_all_its_children() {
+    async fn timeout_kills_the_process_and_its_children() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("pid");
         let script = format!("sleep 600 & echo $! > {}; wait", file.display());
@@ -202,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_that_fills_the_disk_is_stopped_by_its_limit() {
+    async fn file_size_limit_stops_a_runaway_write() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("large");
         let script = format!("head -c 100M /dev/zero > {}", file.display());

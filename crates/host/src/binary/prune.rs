@@ -14,11 +14,15 @@ use crate::files::at;
 
 /// A partial file that has not been written for this long is abandoned, because a stalled download
 /// fails within a minute. A cancelled download or a daemon crash can leave a large one behind.
-const GIVEN_UP_AFTER: Duration = Duration::from_secs(3_600);
+const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
 
 /// Removes the binaries in `directory` other than the `needed` ones and the newest of the rest, and
 /// returns how many it removed. Blocking.
-pub fn prune(directory: &Path, needed: &BTreeSet<Digest>, kept: usize) -> Result<usize, Error> {
+pub fn prune(
+    directory: &Path,
+    needed: &BTreeSet<Digest>,
+    keep_count: usize,
+) -> Result<usize, Error> {
     let mut found: Vec<(SystemTime, PathBuf)> = Vec::new();
     let entries = fs::read_dir(directory).map_err(at("list", directory));
     for entry in entries.map_err(Error::Applying)?.flatten() {
@@ -26,7 +30,7 @@ pub fn prune(directory: &Path, needed: &BTreeSet<Digest>, kept: usize) -> Result
         let digest: Option<Digest> = name.to_str().and_then(|name| name.parse().ok());
         let modified = entry.metadata().and_then(|metadata| metadata.modified());
         let age = modified.as_ref().ok().and_then(|at| at.elapsed().ok());
-        if name.to_str().is_some_and(is_half) && age > Some(GIVEN_UP_AFTER) {
+        if name.to_str().is_some_and(is_partial_download) && age > Some(ABANDONED_AFTER) {
             files::remove_durably(&entry.path()).map_err(Error::Applying)?;
         }
         // A file that is not named after a digest is still being written, or is not ours.
@@ -36,14 +40,14 @@ pub fn prune(directory: &Path, needed: &BTreeSet<Digest>, kept: usize) -> Result
         }
     }
     found.sort();
-    let surplus = found.len().saturating_sub(kept);
+    let surplus = found.len().saturating_sub(keep_count);
     for (_, path) in found.iter().take(surplus) {
         files::remove_durably(path).map_err(Error::Applying)?;
     }
     Ok(surplus)
 }
 
-fn is_half(name: &str) -> bool {
+fn is_partial_download(name: &str) -> bool {
     let digest = name
         .strip_prefix('.')
         .and_then(|name| name.strip_suffix(".part"));
@@ -55,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fourteen_releases_leave_the_newest_the_needed_and_strangers() {
+    fn prune_keeps_newest_needed_and_unrelated_files() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let digests: Vec<Digest> = (0..14_u8).map(|number| Digest::of(&[number])).collect();
@@ -75,9 +79,9 @@ mod tests {
     }
 
     #[test]
-    fn half_a_download_goes_when_nobody_has_written_to_it_for_long() {
+    fn prune_removes_abandoned_partial_downloads() {
         let directory = tempfile::tempdir().unwrap();
-        let paths = [2 * GIVEN_UP_AFTER, GIVEN_UP_AFTER / 2].map(|age| {
+        let paths = [2 * ABANDONED_AFTER, ABANDONED_AFTER / 2].map(|age| {
             let digest = Digest::of(&age.as_secs().to_be_bytes());
             let path = directory.path().join(format!(".{digest}.part"));
             let file = fs::File::create(&path).unwrap();

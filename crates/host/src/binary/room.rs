@@ -11,18 +11,18 @@ use crate::files::errno_at;
 
 /// An amount of disk space, in bytes and inodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     pub bytes: u64,
     /// `u64::MAX` if the file system has no inode limit.
     pub inodes: u64,
 }
 
 /// Returns the space that is available to an unprivileged process in `directory`.
-pub fn room(directory: &Path) -> Result<Room, Error> {
+pub fn free_space(directory: &Path) -> Result<DiskSpace, Error> {
     let found = rustix::fs::statvfs(directory)
         .map_err(errno_at("check the free space in", directory))
         .map_err(Error::Staging)?;
-    Ok(Room {
+    Ok(DiskSpace {
         bytes: found.f_bavail.saturating_mul(found.f_frsize),
         inodes: if found.f_files == 0 {
             u64::MAX
@@ -41,27 +41,27 @@ pub fn require_writable(directory: &Path) -> Result<(), Error> {
 }
 
 /// Fails if `directory` has fewer free bytes or inodes than requested.
-pub fn require_room(directory: &Path, bytes: u64, inodes: u64) -> Result<(), Error> {
-    let free = room(directory)?;
+pub fn require_space(directory: &Path, bytes: u64, inodes: u64) -> Result<(), Error> {
+    let free = free_space(directory)?;
     if free.bytes >= bytes && free.inodes >= inodes {
         return Ok(());
     }
-    Err(Error::NoRoom(Shortage {
+    Err(Error::NoSpace(SpaceShortage {
         directory: directory.to_owned(),
-        needed: Room { bytes, inodes },
+        needed: DiskSpace { bytes, inodes },
         free,
     }))
 }
 
 /// The details of a failed disk space check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shortage {
+pub struct SpaceShortage {
     pub directory: PathBuf,
-    pub needed: Room,
-    pub free: Room,
+    pub needed: DiskSpace,
+    pub free: DiskSpace,
 }
 
-impl fmt::Display for Shortage {
+impl fmt::Display for SpaceShortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             directory,
@@ -88,25 +88,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_fits_passes_and_what_does_not_says_how_much_is_free() {
+    fn shortage_reports_the_free_space() {
         let directory = tempfile::tempdir().unwrap();
-        require_room(directory.path(), 1, 1).unwrap();
-        let error = require_room(directory.path(), u64::MAX, 1).unwrap_err();
+        require_space(directory.path(), 1, 1).unwrap();
+        let error = require_space(directory.path(), u64::MAX, 1).unwrap_err();
         assert_eq!(error.class(), Class::DiskFull);
         assert!(
-            matches!(&error, Error::NoRoom(shortage) if shortage.free.bytes > 0),
+            matches!(&error, Error::NoSpace(shortage) if shortage.free.bytes > 0),
             "{error}"
         );
     }
 
     #[test]
-    fn files_are_counted_apart_from_bytes() {
+    fn inodes_are_checked_separately_from_bytes() {
         let directory = tempfile::tempdir().unwrap();
-        if room(directory.path()).unwrap().inodes == u64::MAX {
+        if free_space(directory.path()).unwrap().inodes == u64::MAX {
             println!("skipped: this file system counts no inodes");
             return;
         }
-        let error = require_room(directory.path(), 1, u64::MAX).unwrap_err();
-        assert!(matches!(error, Error::NoRoom(_)), "{error}");
+        let error = require_space(directory.path(), 1, u64::MAX).unwrap_err();
+        assert!(matches!(error, Error::NoSpace(_)), "{error}");
     }
 }

@@ -38,7 +38,7 @@ pub struct Staged {
 /// - the file cannot be read, or its mode cannot be set
 pub async fn stage_binary(path: &Path, expected: &Digest) -> Result<Staged, Error> {
     let (path, expected) = (path.to_owned(), *expected);
-    files::off_runtime(move || stage(path, &expected)).await
+    files::run_blocking(move || stage(path, &expected)).await
 }
 
 fn stage(path: PathBuf, expected: &Digest) -> Result<Staged, Error> {
@@ -53,11 +53,11 @@ fn stage(path: PathBuf, expected: &Digest) -> Result<Staged, Error> {
     }
     elf::check(&file, &path)?;
     fail_point("stage.before");
-    let settled = file
+    let metadata = file
         .set_permissions(Permissions::from_mode(0o755))
         .and_then(|()| file.sync_all())
         .and_then(|()| file.metadata());
-    let size = settled
+    let size = metadata
         .map_err(at("set execute permission on", &path))
         .map_err(Error::Staging)?
         .len();
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_whole_program_becomes_executable() {
+    async fn valid_binary_becomes_executable() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("artifact");
         let bytes = fs::read("/bin/true").unwrap();
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unverified_file_is_not_even_parsed() {
+    async fn digest_is_checked_before_parsing() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("artifact");
         fs::write(&path, b"no program at all").unwrap();

@@ -50,7 +50,7 @@ pub fn digest_of(file: &File) -> io::Result<Digest> {
 /// Returns an error if the file cannot be read or its digest differs from `expected`.
 pub async fn verify_sha256(path: &Path, expected: &Digest) -> Result<(), Error> {
     let (path, expected) = (path.to_owned(), *expected);
-    files::off_runtime(move || verify(&path, &expected)).await
+    files::run_blocking(move || verify(&path, &expected)).await
 }
 
 pub(super) fn verify(path: &Path, expected: &Digest) -> Result<(), Error> {
@@ -70,7 +70,7 @@ pub(super) fn verify(path: &Path, expected: &Digest) -> Result<(), Error> {
 /// Metadata that identifies one version of a file without reading it. The change time (`ctime`)
 /// cannot be set back, so any modification produces a different value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Identity {
+pub struct FileIdentity {
     device: u64,
     inode: u64,
     size: u64,
@@ -80,7 +80,7 @@ pub struct Identity {
     changed_ns: i64,
 }
 
-impl Identity {
+impl FileIdentity {
     pub fn of(metadata: &Metadata) -> Self {
         Self {
             device: metadata.dev(),
@@ -96,7 +96,7 @@ impl Identity {
     /// Whether the clock has moved past the file's change time, so that a later write would be
     /// detected. The kernel's timestamps advance only every few milliseconds, and some file systems
     /// store whole seconds. Two writes within one tick are indistinguishable.
-    fn is_past(&self) -> bool {
+    fn is_in_past_tick(&self) -> bool {
         let now = clock_gettime(ClockId::RealtimeCoarse);
         now.tv_sec != self.changed_s || (self.changed_ns != 0 && now.tv_nsec != self.changed_ns)
     }
@@ -104,9 +104,9 @@ impl Identity {
 
 /// Hashes the file and returns the identity that the digest is valid for. Any later write changes
 /// that identity. The identity is `None` if the file changed while it was being read.
-pub(super) fn digest_at_rest(file: &File) -> io::Result<(Digest, Option<Identity>)> {
-    let identity = Identity::of(&file.metadata()?);
-    while !identity.is_past() {
+pub(super) fn digest_with_identity(file: &File) -> io::Result<(Digest, Option<FileIdentity>)> {
+    let identity = FileIdentity::of(&file.metadata()?);
+    while !identity.is_in_past_tick() {
         #[expect(
             clippy::disallowed_methods,
             reason = "blocking work, and only time ends it"
@@ -114,25 +114,25 @@ pub(super) fn digest_at_rest(file: &File) -> io::Result<(Digest, Option<Identity
         std::thread::sleep(Duration::from_millis(1));
     }
     let digest = digest_of(file)?;
-    let rested = Identity::of(&file.metadata()?) == identity;
-    Ok((digest, rested.then_some(identity)))
+    let unchanged = FileIdentity::of(&file.metadata()?) == identity;
+    Ok((digest, unchanged.then_some(identity)))
 }
 
 /// A digest and the identity of the file that it was computed from. Passed to another process so
 /// that it need not hash the file again, which can take a minute on a slow disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
-    identity: Identity,
+pub struct KnownDigest {
+    identity: FileIdentity,
     pub digest: Digest,
 }
 
 /// Caches the digests of files that are checked repeatedly, such as a running process's executable.
 #[derive(Debug, Default)]
-pub struct Digests {
-    known: Mutex<BTreeMap<Identity, Arc<Mutex<Option<Digest>>>>>,
+pub struct DigestCache {
+    entries: Mutex<BTreeMap<FileIdentity, Arc<Mutex<Option<Digest>>>>>,
 }
 
-impl Digests {
+impl DigestCache {
     /// Returns the digest of `path`, and hashes the file only if it is not cached or has changed.
     /// Blocking.
     pub fn of_path(&self, path: &Path) -> Result<Digest, files::Error> {
@@ -143,19 +143,21 @@ impl Digests {
     /// Returns the digest of an open file. Concurrent callers wait for the first one's result,
     /// because a second read would only slow both down on a slow disk.
     pub fn of_file(&self, file: &File) -> io::Result<Digest> {
-        let identity = Identity::of(&file.metadata()?);
+        let identity = FileIdentity::of(&file.metadata()?);
         let entry = self.entry(identity);
         let mut known = entry.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(digest) = *known {
             return Ok(digest);
         }
-        let (digest, rested) = digest_at_rest(file)?;
-        *known = rested.filter(|rested| *rested == identity).map(|_| digest);
+        let (digest, unchanged) = digest_with_identity(file)?;
+        *known = unchanged
+            .filter(|unchanged| *unchanged == identity)
+            .map(|_| digest);
         Ok(digest)
     }
 
-    fn entry(&self, identity: Identity) -> Arc<Mutex<Option<Digest>>> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+    fn entry(&self, identity: FileIdentity) -> Arc<Mutex<Option<Digest>>> {
+        let mut known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= DIGESTS_MAX && !known.contains_key(&identity) {
             known.clear();
         }
@@ -164,24 +166,24 @@ impl Digests {
 
     /// Returns the cache entry for the file at `path`, if there is one and it has this digest.
     /// Blocking, but never reads the file's content.
-    pub fn known_at(&self, path: &Path, digest: &Digest) -> Option<Known> {
-        let identity = Identity::of(&fs::symlink_metadata(path).ok()?);
+    pub fn cached_at(&self, path: &Path, digest: &Digest) -> Option<KnownDigest> {
+        let identity = FileIdentity::of(&fs::symlink_metadata(path).ok()?);
         let entry = self.entry(identity);
         let known = entry.try_lock().ok()?;
         let digest = known.filter(|known| known == digest)?;
-        Some(Known { identity, digest })
+        Some(KnownDigest { identity, digest })
     }
 
     /// Caches the digest of a file that the caller has just renamed. A rename changes the file's
     /// identity but not its content, so it need not be hashed again.
-    pub(super) fn learn(&self, renamed: &File, digest: Digest) -> io::Result<()> {
-        let identity = Identity::of(&renamed.metadata()?);
-        self.trust(Known { identity, digest });
+    pub(super) fn record_renamed(&self, renamed: &File, digest: Digest) -> io::Result<()> {
+        let identity = FileIdentity::of(&renamed.metadata()?);
+        self.insert(KnownDigest { identity, digest });
         Ok(())
     }
 
     /// Caches a digest that was computed elsewhere, without verifying it.
-    pub fn trust(&self, Known { identity, digest }: Known) {
+    pub fn insert(&self, KnownDigest { identity, digest }: KnownDigest) {
         let entry = self.entry(identity);
         // If the entry is locked, another thread is already hashing the file.
         if let Ok(mut known) = entry.try_lock() {
@@ -195,7 +197,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_flipped_bit_is_found() {
+    async fn verify_detects_a_flipped_bit() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("binary");
         let mut bytes = vec![7; CHUNK + 3];
@@ -212,36 +214,36 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_somebody_read_is_not_read_again_until_it_changes() {
+    fn inserted_digest_is_used_until_the_file_changes() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         fs::write(&path, b"text").unwrap();
-        let (theirs, ours) = (Digests::default(), Digests::default());
+        let (theirs, ours) = (DigestCache::default(), DigestCache::default());
         let digest = theirs.of_path(&path).unwrap();
-        let known = theirs.known_at(&path, &digest).unwrap();
+        let known = theirs.cached_at(&path, &digest).unwrap();
         // Hashing the file cannot produce this digest, so it must come from the cache.
-        let told = Digest::of(b"their word");
-        ours.trust(Known {
-            digest: told,
+        let planted = Digest::of(b"their word");
+        ours.insert(KnownDigest {
+            digest: planted,
             ..known
         });
-        assert_eq!(ours.of_path(&path).unwrap(), told);
-        assert_eq!(theirs.known_at(&path, &told), None);
+        assert_eq!(ours.of_path(&path).unwrap(), planted);
+        assert_eq!(theirs.cached_at(&path, &planted), None);
         fs::write(&path, b"tex2").unwrap();
         assert_eq!(ours.of_path(&path).unwrap(), Digest::of(b"tex2"));
     }
 
     #[test]
-    fn a_cached_digest_follows_a_replaced_file() {
+    fn replaced_file_is_hashed_again() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("binary");
-        let digests = Digests::default();
+        let digests = DigestCache::default();
         fs::write(&path, b"old").unwrap();
         assert_eq!(digests.of_path(&path).unwrap(), Digest::of(b"old"));
         let aside = directory.path().join("aside");
         fs::write(&aside, b"new").unwrap();
         fs::rename(&aside, &path).unwrap();
         assert_eq!(digests.of_path(&path).unwrap(), Digest::of(b"new"));
-        assert_eq!(digests.known.lock().unwrap().len(), 2);
+        assert_eq!(digests.entries.lock().unwrap().len(), 2);
     }
 }

@@ -15,56 +15,56 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::Trouble;
+use super::DataCopyError;
 use crate::binary::install::copy;
-use crate::files::{Error, at, off_runtime};
+use crate::files::{Error, at, run_blocking};
 use crate::lock::ExecutorLock;
 use crate::session::ResourceLimits;
 use crate::{files, session};
 
 /// Clears the flag when dropped, which stops the copying thread if its future is cancelled.
-struct Wanted(Arc<AtomicBool>);
+struct CancelOnDrop(Arc<AtomicBool>);
 
-impl Drop for Wanted {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }
 }
 
 /// Copies `entries` into `to`, first the contents and then the metadata.
-pub async fn copied(
+pub async fn copy_entries(
     entries: Vec<PathBuf>,
     to: &Path,
     within: Duration,
     lock: &ExecutorLock,
-) -> Result<(), Trouble> {
-    let whole = async {
-        let wanted = Wanted(Arc::new(AtomicBool::new(true)));
-        let (is_wanted, target) = (wanted.0.clone(), to.to_owned());
-        let filled = off_runtime(move || {
-            fill(&entries, &target, &is_wanted)?;
+) -> Result<(), DataCopyError> {
+    let work = async {
+        let guard = CancelOnDrop(Arc::new(AtomicBool::new(true)));
+        let (keep_going, target) = (guard.0.clone(), to.to_owned());
+        let filled = run_blocking(move || {
+            copy_contents(&entries, &target, &keep_going)?;
             Ok::<_, Error>(entries)
         });
         let entries = filled.await?;
-        complete(&entries, to, lock).await
+        copy_metadata(&entries, to, lock).await
     };
-    let ended = timeout(within, whole).await;
-    lock.note_acting(None).await?;
-    ended.map_err(|_| Trouble::TookTooLong(within))?
+    let result = timeout(within, work).await;
+    lock.record_child(None).await?;
+    result.map_err(|_| DataCopyError::TimedOut(within))?
 }
 
 /// Creates the directories and copies the contents of regular files.
-fn fill(entries: &[PathBuf], to: &Path, is_wanted: &AtomicBool) -> Result<(), Error> {
+fn copy_contents(entries: &[PathBuf], to: &Path, keep_going: &AtomicBool) -> Result<(), Error> {
     for from in entries {
         let to = to.join(from.file_name().unwrap_or_default());
         let kind = fs::symlink_metadata(from).map_err(at("stat", from))?;
         if kind.is_dir() {
             fs::create_dir_all(&to).map_err(at("create the directory", &to))?;
-            fill(&files::entries(from)?, &to, is_wanted)?;
+            copy_contents(&files::entries(from)?, &to, keep_going)?;
         } else if kind.is_file() {
             let source = File::open(from).map_err(at("open", from))?;
             let target = File::create(&to).map_err(at("create", &to))?;
-            copy::fill_while(&source, &target, is_wanted).map_err(at("copy to", &to))?;
+            copy::copy_cancellable(&source, &target, keep_going).map_err(at("copy to", &to))?;
         }
     }
     Ok(())
@@ -73,8 +73,12 @@ fn fill(entries: &[PathBuf], to: &Path, is_wanted: &AtomicBool) -> Result<(), Er
 /// Copies owners, attributes, timestamps and links with `cp`, without touching file contents.
 ///
 /// `cp` shares the executor lock, so if this daemon dies, the next one kills `cp` before it acts.
-async fn complete(entries: &[PathBuf], to: &Path, lock: &ExecutorLock) -> Result<(), Trouble> {
-    let failed = |error: std::io::Error| Trouble::Copy(error.to_string());
+async fn copy_metadata(
+    entries: &[PathBuf],
+    to: &Path,
+    lock: &ExecutorLock,
+) -> Result<(), DataCopyError> {
+    let failed = |error: std::io::Error| DataCopyError::Copy(error.to_string());
     let mut command = Command::new("cp");
     let options: [OsString; 3] = ["-a".into(), "--attributes-only".into(), "-t".into()];
     command
@@ -87,18 +91,18 @@ async fn complete(entries: &[PathBuf], to: &Path, lock: &ExecutorLock) -> Result
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .kill_on_drop(true);
-    session::own_session(&mut command, ResourceLimits::default(), None);
+    session::set_new_session(&mut command, ResourceLimits::default(), None);
     let child = session::spawn(&mut command).await.map_err(failed)?;
-    lock.note_acting(child.id()).await?;
+    lock.record_child(child.id()).await?;
     let output = child.wait_with_output().await.map_err(failed)?;
     if output.status.success() {
         Ok(())
     } else {
-        let said = String::from_utf8_lossy(&output.stderr);
-        let first = said
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let first = stderr
             .lines()
             .next()
             .unwrap_or("`cp` failed without an error message");
-        Err(Trouble::Copy(first.to_owned()))
+        Err(DataCopyError::Copy(first.to_owned()))
     }
 }

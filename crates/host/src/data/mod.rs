@@ -22,102 +22,102 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::host_machine::DataCopy;
 
-use super::binary::{self, require_room, require_writable};
-use super::files::{self, Error, at, entries, off_runtime, rename_durably, sync_parent};
+use super::binary::{self, require_space, require_writable};
+use super::files::{self, Error, at, entries, rename_durably, run_blocking, sync_parent};
 use super::lock::ExecutorLock;
 
-const OWN: &str = ".aegis-updates";
+const COPY_ROOT: &str = ".aegis-updates";
 /// The copies that the data checks keep. They are not part of the data either.
 pub const COPIES: &str = ".aegis-updates-copies";
 /// Holds a copy until it is complete.
 const COPYING: &str = "copying";
 /// Holds the newer data that a restore replaced. An operator can recover records from it until the
 /// next copy is made.
-const GIVEN_UP: &str = "given-up";
+const REPLACED: &str = "given-up";
 /// Holds a copy whose binary has since served newer data. The next copy deletes it.
 const OUTDATED: &str = "outdated";
 /// Holds a copy while its files are moved back into place.
-const GOING_BACK: &str = "going-back";
+const RESTORING: &str = "going-back";
 /// The free inodes to require: the copy's directory, its parent and a small margin.
 const INODES_NEEDED: u64 = 8;
 
 /// The database's data directory and the copies inside it.
 #[derive(Debug, Clone)]
-pub struct Data {
+pub struct DatabaseDataDir {
     directory: PathBuf,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum Trouble {
+pub enum DataCopyError {
     #[error(transparent)]
     Files(#[from] Error),
     #[error("failed to copy the data directory: {0}")]
     Copy(String),
     #[error("copying the data directory timed out after {0:?}")]
-    TookTooLong(Duration),
+    TimedOut(Duration),
 }
 
-impl Data {
+impl DatabaseDataDir {
     pub const fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
 
-    fn own(&self) -> PathBuf {
-        self.directory.join(OWN)
+    fn copy_root(&self) -> PathBuf {
+        self.directory.join(COPY_ROOT)
     }
 
     /// Checks that the directory is writable and has space for a copy of the data at its current
     /// size. Blocking.
-    pub fn has_room(&self) -> Result<(), binary::Error> {
+    pub fn check_disk_space(&self) -> Result<(), binary::Error> {
         require_writable(&self.directory)?;
         let size = size(&self.directory).map_err(binary::Error::Staging)?;
-        if shares_blocks(&self.directory) {
+        if supports_reflinks(&self.directory) {
             return Ok(());
         }
-        require_room(&self.directory, size, INODES_NEEDED)
+        require_space(&self.directory, size, INODES_NEEDED)
     }
 
     /// Copies the data, unless this plan has already done so.
     ///
     /// The newest copy of a different binary is kept, so that two consecutive updates can both be
     /// rolled back.
-    pub async fn copy(&self, wanted: &DataCopy, lock: &ExecutorLock) -> Result<(), Trouble> {
+    pub async fn copy(&self, wanted: &DataCopy, lock: &ExecutorLock) -> Result<(), DataCopyError> {
         let (data, DataCopy { of, plan, .. }) = (self.clone(), wanted.clone());
-        let whole = self.own().join(format!("{plan}-{of}"));
-        let (known, copying) = (whole.clone(), self.own().join(COPYING));
-        let aside = copying.clone();
-        let entries = off_runtime(move || {
-            data.finish()?;
+        let destination = self.copy_root().join(format!("{plan}-{of}"));
+        let (known, copying) = (destination.clone(), self.copy_root().join(COPYING));
+        let temporary = copying.clone();
+        let entries = run_blocking(move || {
+            data.finish_restore()?;
             if known.exists() {
                 return Ok(None);
             }
-            data.make_way(&of)?;
-            fs::create_dir_all(&aside).map_err(at("create the directory", &aside))?;
+            data.prune_copies(&of)?;
+            fs::create_dir_all(&temporary).map_err(at("create the directory", &temporary))?;
             data.entries().map(Some)
         });
         let Some(entries) = entries.await? else {
             return Ok(());
         };
         if !entries.is_empty() {
-            copying::copied(entries, &copying, wanted.timeout.as_duration(), lock).await?;
+            copying::copy_entries(entries, &copying, wanted.timeout.as_duration(), lock).await?;
         }
-        let kept = off_runtime(move || {
+        let kept = run_blocking(move || {
             let opened = fs::File::open(&copying).map_err(at("open", &copying))?;
             rustix::fs::syncfs(opened).map_err(files::errno_at("sync", &copying))?;
-            rename_durably(&copying, &whole)
+            rename_durably(&copying, &destination)
         });
         Ok(kept.await?)
     }
 
     /// Makes space for a copy of binary `of` by deleting everything except the newest copy of a
     /// different binary. Blocking.
-    fn make_way(&self, of: &Digest) -> Result<(), Error> {
+    fn prune_copies(&self, of: &Digest) -> Result<(), Error> {
         let of = of.to_string();
-        let own = self.own();
-        if !own.exists() {
+        let copy_root = self.copy_root();
+        if !copy_root.exists() {
             return Ok(());
         }
-        let mut copies = entries(&own)?;
+        let mut copies = entries(&copy_root)?;
         let name = |path: &PathBuf| {
             path.file_name()
                 .unwrap_or_default()
@@ -126,20 +126,22 @@ impl Data {
         };
         copies.sort_by_key(|path| fs::metadata(path).and_then(|known| known.modified()).ok());
         let is_other = |path: &&PathBuf| name(path).starts_with("p-") && !name(path).ends_with(&of);
-        let stays = copies.iter().rfind(is_other).cloned();
-        let go = copies.iter().filter(|path| Some(*path) != stays.as_ref());
-        go.into_iter().try_for_each(|path| remove_all(path))
+        let retained = copies.iter().rfind(is_other).cloned();
+        let obsolete = copies
+            .iter()
+            .filter(|path| Some(*path) != retained.as_ref());
+        obsolete.into_iter().try_for_each(|path| remove_all(path))
     }
 
     /// Whether data must be restored before this binary starts, because it has a copy or a restore
     /// was interrupted. Blocking.
-    pub fn is_kept_for(&self, program: &Digest) -> bool {
-        self.copy_of(program).is_some() || self.own().join(GOING_BACK).exists()
+    pub fn needs_restore(&self, program: &Digest) -> bool {
+        self.copy_of(program).is_some() || self.copy_root().join(RESTORING).exists()
     }
 
     fn copy_of(&self, program: &Digest) -> Option<PathBuf> {
         let program = program.to_string();
-        let mut copies = fs::read_dir(self.own()).ok()?.filter_map(Result::ok);
+        let mut copies = fs::read_dir(self.copy_root()).ok()?.filter_map(Result::ok);
         let copy = copies.find(|copy| copy.file_name().to_string_lossy().ends_with(&program));
         copy.map(|copy| copy.path())
     }
@@ -148,42 +150,42 @@ impl Data {
     ///
     /// Called once the binary has been verified on the current data, for example after a downgrade.
     /// Its next start would otherwise replace that data with the old copy.
-    pub fn retire(&self, program: &Digest) -> Result<(), Error> {
+    pub fn mark_outdated(&self, program: &Digest) -> Result<(), Error> {
         let Some(copy) = self.copy_of(program) else {
             return Ok(());
         };
-        let outdated = self.own().join(OUTDATED);
+        let outdated = self.copy_root().join(OUTDATED);
         remove_all(&outdated)?;
         rename_durably(&copy, &outdated)
     }
 
     /// Restores this binary's copy and moves the current data aside. Returns `false` if there is
     /// nothing to restore. Safe to repeat after a crash. Blocking.
-    pub fn put_back(&self, program: &Digest) -> Result<bool, Error> {
+    pub fn restore(&self, program: &Digest) -> Result<bool, Error> {
         if let Some(copy) = self.copy_of(program) {
-            let given_up = self.own().join(GIVEN_UP);
-            fs::create_dir_all(&given_up).map_err(at("create the directory", &given_up))?;
+            let replaced = self.copy_root().join(REPLACED);
+            fs::create_dir_all(&replaced).map_err(at("create the directory", &replaced))?;
             for entry in self.entries()? {
-                move_into(&entry, &given_up)?;
+                move_into(&entry, &replaced)?;
             }
-            rename_durably(&copy, &self.own().join(GOING_BACK))?;
+            rename_durably(&copy, &self.copy_root().join(RESTORING))?;
         }
-        self.finish()
+        self.finish_restore()
     }
 
     /// Moves the files of a restore in progress into place, and returns whether there was one. The
     /// staging directory only exists once all the newer data has been moved aside.
-    fn finish(&self) -> Result<bool, Error> {
-        let going_back = self.own().join(GOING_BACK);
-        if !going_back.exists() {
+    fn finish_restore(&self) -> Result<bool, Error> {
+        let restoring = self.copy_root().join(RESTORING);
+        if !restoring.exists() {
             return Ok(false);
         }
-        for entry in entries(&going_back)? {
+        for entry in entries(&restoring)? {
             move_into(&entry, &self.directory)?;
         }
-        sync_parent(&self.own())?;
-        fs::remove_dir(&going_back).map_err(at("remove", &going_back))?;
-        sync_parent(&going_back)?;
+        sync_parent(&self.copy_root())?;
+        fs::remove_dir(&restoring).map_err(at("remove", &restoring))?;
+        sync_parent(&restoring)?;
         Ok(true)
     }
 
@@ -196,7 +198,7 @@ impl Data {
 }
 
 fn is_ours(entry: &Path) -> bool {
-    entry.ends_with(OWN) || entry.ends_with(COPIES)
+    entry.ends_with(COPY_ROOT) || entry.ends_with(COPIES)
 }
 
 fn move_into(entry: &Path, directory: &Path) -> Result<(), Error> {
@@ -231,7 +233,7 @@ fn size(directory: &Path) -> Result<u64, Error> {
 }
 
 /// Whether the file system supports reflinks, which make a copy take almost no space or time.
-pub fn shares_blocks(directory: &Path) -> bool {
+pub fn supports_reflinks(directory: &Path) -> bool {
     let made = || tempfile::tempfile_in(directory);
     let (Ok(mut from), Ok(to)) = (made(), made()) else {
         return false;
@@ -249,20 +251,20 @@ mod tests {
 
     use super::*;
 
-    struct Place {
+    struct Fixture {
         _root: tempfile::TempDir,
-        data: Data,
+        data: DatabaseDataDir,
         lock: ExecutorLock,
     }
 
-    impl Place {
+    impl Fixture {
         fn new() -> Self {
             let root = tempfile::tempdir().unwrap();
             let directory = root.path().join("data");
             fs::create_dir_all(directory.join("tables")).unwrap();
             Self {
-                data: Data::new(directory),
-                lock: ExecutorLock::take(&root.path().join("lock")).unwrap(),
+                data: DatabaseDataDir::new(directory),
+                lock: ExecutorLock::try_acquire(&root.path().join("lock")).unwrap(),
                 _root: root,
             }
         }
@@ -286,96 +288,104 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn data_go_back_as_they_were_and_what_came_later_is_set_aside() {
-        let place = Place::new();
+    async fn restore_moves_newer_data_aside() {
+        let fixture = Fixture::new();
         let [old, new] = ["old", "new"].map(|name| Digest::of(name.as_bytes()));
-        place.write("keys", "old");
-        place.write("tables/one", "old");
+        fixture.write("keys", "old");
+        fixture.write("tables/one", "old");
         let private = fs::Permissions::from_mode(0o600);
-        fs::set_permissions(place.data.directory.join("keys"), private).unwrap();
-        place.data.has_room().unwrap();
-        assert!(!place.data.is_kept_for(&old));
-        place.copy(&old, 1).await;
-        place.write("keys", "new");
-        place.write("more", "new");
+        fs::set_permissions(fixture.data.directory.join("keys"), private).unwrap();
+        fixture.data.check_disk_space().unwrap();
+        assert!(!fixture.data.needs_restore(&old));
+        fixture.copy(&old, 1).await;
+        fixture.write("keys", "new");
+        fixture.write("more", "new");
         // A retry must keep the first copy, because the new binary has changed the data.
-        place.copy(&old, 1).await;
-        assert!(!place.data.put_back(&new).unwrap());
-        assert!(place.data.is_kept_for(&old));
-        assert!(place.data.put_back(&old).unwrap());
-        assert_eq!(place.read("keys").as_deref(), Some("old"));
-        assert_eq!(place.read("tables/one").as_deref(), Some("old"));
-        assert_eq!(place.read("more"), None);
-        let kept = fs::metadata(place.data.directory.join("keys")).unwrap();
+        fixture.copy(&old, 1).await;
+        assert!(!fixture.data.restore(&new).unwrap());
+        assert!(fixture.data.needs_restore(&old));
+        assert!(fixture.data.restore(&old).unwrap());
+        assert_eq!(fixture.read("keys").as_deref(), Some("old"));
+        assert_eq!(fixture.read("tables/one").as_deref(), Some("old"));
+        assert_eq!(fixture.read("more"), None);
+        let kept = fs::metadata(fixture.data.directory.join("keys")).unwrap();
         assert_eq!(kept.permissions().mode() & 0o777, 0o600);
-        let given_up = format!("{OWN}/{GIVEN_UP}/more");
-        assert_eq!(place.read(&given_up).as_deref(), Some("new"));
-        assert!(!place.data.put_back(&old).unwrap());
+        let replaced = format!("{COPY_ROOT}/{REPLACED}/more");
+        assert_eq!(fixture.read(&replaced).as_deref(), Some("new"));
+        assert!(!fixture.data.restore(&old).unwrap());
         // Another plan makes its own copy, and deletes the replaced data to make space.
-        place.copy(&old, 2).await;
-        assert_eq!(place.read(&given_up), None);
+        fixture.copy(&old, 2).await;
+        assert_eq!(fixture.read(&replaced), None);
     }
 
     /// If two consecutive releases are rolled back, the oldest binary needs its own copy, because
     /// it cannot read the newer data.
     #[tokio::test]
-    async fn two_updates_in_a_row_go_back_and_a_third_makes_way() {
-        let place = Place::new();
+    async fn keeps_copies_of_the_last_two_binaries() {
+        let fixture = Fixture::new();
         let programs = ["1", "2", "3"].map(|name| Digest::of(name.as_bytes()));
         let [first, second, third] = programs;
         for (plan, program) in (1..).zip(programs) {
-            place.write("keys", &plan.to_string());
-            place.copy(&program, plan).await;
+            fixture.write("keys", &plan.to_string());
+            fixture.copy(&program, plan).await;
         }
-        assert!(!place.data.is_kept_for(&first));
-        assert!(place.data.put_back(&third).unwrap());
-        assert!(place.data.put_back(&second).unwrap());
-        assert_eq!(place.read("keys").as_deref(), Some("2"));
+        assert!(!fixture.data.needs_restore(&first));
+        assert!(fixture.data.restore(&third).unwrap());
+        assert!(fixture.data.restore(&second).unwrap());
+        assert_eq!(fixture.read("keys").as_deref(), Some("2"));
         // Only the newest copy of each binary is kept.
-        place.write("keys", "4");
-        place.copy(&second, 4).await;
-        place.write("keys", "5");
-        place.copy(&second, 5).await;
-        place.data.put_back(&second).unwrap();
-        assert_eq!(place.read("keys").as_deref(), Some("5"));
-        assert!(!place.data.is_kept_for(&second));
+        fixture.write("keys", "4");
+        fixture.copy(&second, 4).await;
+        fixture.write("keys", "5");
+        fixture.copy(&second, 5).await;
+        fixture.data.restore(&second).unwrap();
+        assert_eq!(fixture.read("keys").as_deref(), Some("5"));
+        assert!(!fixture.data.needs_restore(&second));
     }
 
     #[tokio::test]
-    async fn a_copy_is_not_put_back_once_its_program_has_served_on_newer_data() {
-        let (place, old) = (Place::new(), Digest::of(b"old"));
-        place.write("keys", "old");
-        place.copy(&old, 1).await;
-        place.write("keys", "new");
-        place.data.retire(&old).unwrap();
-        assert!(!place.data.put_back(&old).unwrap());
-        assert_eq!(place.read("keys").as_deref(), Some("new"));
+    async fn outdated_copy_is_not_restored() {
+        let (fixture, old) = (Fixture::new(), Digest::of(b"old"));
+        fixture.write("keys", "old");
+        fixture.copy(&old, 1).await;
+        fixture.write("keys", "new");
+        fixture.data.mark_outdated(&old).unwrap();
+        assert!(!fixture.data.restore(&old).unwrap());
+        assert_eq!(fixture.read("keys").as_deref(), Some("new"));
     }
 
     /// If the daemon is killed between any two renames, the next attempt has the same result.
     #[tokio::test]
-    async fn what_was_interrupted_is_finished() {
+    async fn interrupted_restore_resumes() {
         for moved in 0..3 {
-            let place = Place::new();
+            let fixture = Fixture::new();
             let old = Digest::of(b"old");
-            place.write("keys", "old");
-            place.copy(&old, 1).await;
-            place.write("keys", "new");
-            let own = place.data.own();
-            fs::create_dir_all(own.join(GIVEN_UP)).unwrap();
+            fixture.write("keys", "old");
+            fixture.copy(&old, 1).await;
+            fixture.write("keys", "new");
+            let copy_root = fixture.data.copy_root();
+            fs::create_dir_all(copy_root.join(REPLACED)).unwrap();
             if moved > 0 {
-                move_into(&place.data.directory.join("keys"), &own.join(GIVEN_UP)).unwrap();
+                move_into(
+                    &fixture.data.directory.join("keys"),
+                    &copy_root.join(REPLACED),
+                )
+                .unwrap();
             }
             if moved > 1 {
-                let tables = place.data.directory.join("tables");
-                move_into(&tables, &own.join(GIVEN_UP)).unwrap();
-                let copy = place.data.copy_of(&old).unwrap();
-                fs::rename(copy, own.join(GOING_BACK)).unwrap();
+                let tables = fixture.data.directory.join("tables");
+                move_into(&tables, &copy_root.join(REPLACED)).unwrap();
+                let copy = fixture.data.copy_of(&old).unwrap();
+                fs::rename(copy, copy_root.join(RESTORING)).unwrap();
             }
-            assert!(place.data.is_kept_for(&old));
-            assert!(place.data.put_back(&old).unwrap(), "after {moved}");
-            assert_eq!(place.read("keys").as_deref(), Some("old"), "after {moved}");
-            assert!(place.data.directory.join("tables").is_dir());
+            assert!(fixture.data.needs_restore(&old));
+            assert!(fixture.data.restore(&old).unwrap(), "after {moved}");
+            assert_eq!(
+                fixture.read("keys").as_deref(),
+                Some("old"),
+                "after {moved}"
+            );
+            assert!(fixture.data.directory.join("tables").is_dir());
         }
     }
 }

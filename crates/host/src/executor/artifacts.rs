@@ -5,20 +5,21 @@ use std::path::PathBuf;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::host_machine::{Failure, FailureKind, Gave, Source};
+use aegis_updates_core::host_machine::{BinarySource, EffectOutput, Failure, FailureKind};
 use aegis_updates_core::plans::spec::Binary;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::failures::{of_binary, of_process, timed_out};
-use super::{Executor, Places};
+use super::failures::{binary_failure, process_failure, timed_out};
+use super::{Executor, HostPaths};
 use crate::binary::fetch::shared;
-use crate::binary::fetch::shared::Wanted;
+use crate::binary::fetch::shared::FetchTarget;
 use crate::binary::probe::Probe;
 use crate::binary::{
-    Limits, Prepared, Running, apply_before, backup_current_binary, discard, installed_durably,
-    kept_durably, prepare, prepared, require_room, require_writable, stage_binary, verify_sha256,
+    Limits, Prepared, Running, apply_before, backup_current_binary, discard, has_durable_backup,
+    is_durably_installed, prepare, prepared, require_space, require_writable, stage_binary,
+    verify_sha256,
 };
 use crate::files;
 use crate::process::ProcessManager;
@@ -27,10 +28,10 @@ use crate::process::ProcessManager;
 const INODES_NEEDED: u64 = 2;
 /// The timeout for removing a prepared binary. Any disk that can still serve a database is faster,
 /// and the node can return to rotation even if the removal times out.
-const REMOVED_WITHIN: Millis = Millis::seconds(10);
+const REMOVE_TIMEOUT: Millis = Millis::seconds(10);
 
 /// The lock on the files next to the install path. It guards the prepared binary, if there is one.
-type Verified = OwnedMutexGuard<Option<Prepared>>;
+type PreparedGuard = OwnedMutexGuard<Option<Prepared>>;
 
 impl Executor {
     /// Does everything for an update that is possible while the node still serves: verifies the
@@ -41,17 +42,17 @@ impl Executor {
         running: Option<&str>,
         url: &str,
         timeout: Millis,
-        unwanted: &CancellationToken,
-    ) -> Result<Gave, Failure> {
-        self.stop_fetching_ahead();
-        let fetching = self.fetching();
-        let signed = fetching.admitted(target, running).await?;
-        let whole = self.whole(url, signed.as_ref()).await;
-        let whole = whole.map_err(|why| Failure::new(FailureKind::Lasting, why))?;
-        let fetched = fetching.fetch(url, Wanted::of(target.digest, whole), signed, timeout);
+        cancel: &CancellationToken,
+    ) -> Result<EffectOutput, Failure> {
+        self.cancel_prefetch();
+        let fetching = self.fetcher();
+        let signed = fetching.verify_release(target, running).await?;
+        let whole = self.archive_to_unpack(url, signed.as_ref()).await;
+        let whole = whole.map_err(|why| Failure::new(FailureKind::Permanent, why))?;
+        let fetched = fetching.fetch(url, FetchTarget::of(target.digest, whole), signed, timeout);
         // A download can take half an hour, so it is cancellable. The next attempt starts from
         // scratch anyway.
-        let fetched = unwanted.run_until_cancelled(fetched).await;
+        let fetched = cancel.run_until_cancelled(fetched).await;
         let fetched = fetched.unwrap_or_else(|| Err(Failure::cancelled()))?;
         let program = match whole {
             Some(_) => self.unpack(fetched.path, target.digest).await?,
@@ -59,32 +60,33 @@ impl Executor {
         };
         let staged = stage_binary(&program, &target.digest)
             .await
-            .map_err(of_binary)?;
+            .map_err(binary_failure)?;
         let probe = Probe::new(self.adapter.probe_arguments().to_vec());
         probe
             .run(&staged.path, Some(&self.lock))
             .await
-            .map_err(of_binary)?;
+            .map_err(binary_failure)?;
         // The swap needs a copy of the new binary, and the backup may need one of the old. Check
         // for space now, while every node still serves.
-        let places = self.places.clone();
-        let room = files::off_runtime(move || {
-            let beside = files::parent(places.install.replaced());
-            require_writable(beside)?;
-            require_room(beside, staged.size, INODES_NEEDED)?;
-            require_room(&places.backups, staged.size, INODES_NEEDED)
+        let paths = self.paths.clone();
+        let space = files::run_blocking(move || {
+            let install_dir = files::parent(paths.install.swap_path());
+            require_writable(install_dir)?;
+            require_space(install_dir, staged.size, INODES_NEEDED)?;
+            require_space(&paths.backups, staged.size, INODES_NEEDED)
         });
-        room.await.map_err(of_binary)?;
+        space.await.map_err(binary_failure)?;
         // Write the copy now, so that it does not add to the time that the node is out of rotation.
-        self.prepare(&target.digest, Source::Staged, timeout).await
+        self.prepare(&target.digest, BinarySource::Staged, timeout)
+            .await
     }
 
     /// Pins the release repository's root as soon as the log names one. Later log entries cannot
     /// replace it.
-    pub(super) async fn pin(&self) {
+    pub(super) async fn pin_root(&self) {
         let (repository, _) = self.link.repository();
         if let Some(repository) = &repository
-            && let Err(error) = self.places.keyring.root(Some(repository)).await
+            && let Err(error) = self.paths.keyring.root(Some(repository)).await
         {
             tracing::error!(%error, "failed to pin the root metadata of the release repository");
         }
@@ -92,19 +94,19 @@ impl Executor {
 
     /// Checks that the rollback target is intact on this host, and fetches it from another member
     /// if not.
-    pub(super) async fn check_backup(&self, digest: &Digest) -> Result<Gave, Failure> {
-        if self.places.install.link().is_some() {
-            return self.is_unpacked(digest).await;
+    pub(super) async fn check_backup(&self, digest: &Digest) -> Result<EffectOutput, Failure> {
+        if self.paths.install.link().is_some() {
+            return self.check_unpacked(digest).await;
         }
-        let backups = &self.places.backups;
+        let backups = &self.paths.backups;
         let path = backups.join(digest.to_string());
         let Err(error) = verify_sha256(&path, digest).await else {
-            return Ok(Gave::Nothing);
+            return Ok(EffectOutput::Nothing);
         };
         match shared::found(&*self.link, backups, digest, &Limits::default()).await {
-            Some(_) => Ok(Gave::Nothing),
+            Some(_) => Ok(EffectOutput::Nothing),
             None => Err(Failure::new(
-                FailureKind::Lasting,
+                FailureKind::Permanent,
                 format!(
                     "no host has the binary to roll back to ({error}); fetch it again with \
                      `aegis-updates roll VERSION --allow-downgrade --url URL`"
@@ -114,47 +116,51 @@ impl Executor {
     }
 
     /// Saves the current binary for a rollback, and fails if it does not have this digest.
-    pub(super) async fn back_up(&self, digest: &Digest, within: Millis) -> Result<Gave, Failure> {
-        let (process, places, digest) = (self.process.clone(), self.places.clone(), *digest);
+    pub(super) async fn back_up(
+        &self,
+        digest: &Digest,
+        time_limit: Millis,
+    ) -> Result<EffectOutput, Failure> {
+        let (process, paths, digest) = (self.process.clone(), self.paths.clone(), *digest);
         let digests = self.digests.clone();
-        let work = move |turn: Verified| async move {
-            let _turn = turn;
-            let kept = kept_durably(&places.backups, &digest, &digests);
-            if kept.await.map_err(of_binary)? {
+        let work = move |guard: PreparedGuard| async move {
+            let _guard = guard;
+            let saved = has_durable_backup(&paths.backups, &digest, &digests);
+            if saved.await.map_err(binary_failure)? {
                 return Ok(());
             }
-            let running = match process.running().await.map_err(of_process)? {
+            let running = match process.find_process().await.map_err(process_failure)? {
                 Some(life) => Running::Process(life.pid),
-                None => Running::Path(places.install.program().to_owned()),
+                None => Running::Path(paths.install.program().to_owned()),
             };
-            let backup = backup_current_binary(running, &places.backups)
+            let backup = backup_current_binary(running, &paths.backups)
                 .await
-                .map_err(of_binary)?;
+                .map_err(binary_failure)?;
             if backup.digest == digest {
                 // Cache the copy's digest now, so that the next update need not hash it while the
                 // node is drained.
-                let kept = kept_durably(&places.backups, &digest, &digests);
-                return kept.await.map(drop).map_err(of_binary);
+                let saved = has_durable_backup(&paths.backups, &digest, &digests);
+                return saved.await.map(drop).map_err(binary_failure);
             }
             let (found, wanted) = (backup.digest.short(), digest.short());
             Err(Failure::new(
-                FailureKind::Lasting,
+                FailureKind::Permanent,
                 format!("failed to save the previous binary: expected {wanted}, found {found}"),
             ))
         };
         let doing = "saving the previous binary";
-        self.on_files(doing, within, work).await
+        self.with_file_lock(doing, time_limit, work).await
     }
 
     /// Writes the binary next to the install path, unless a verified copy is already there.
     pub(super) async fn prepare(
         &self,
         digest: &Digest,
-        from: Source,
-        within: Millis,
-    ) -> Result<Gave, Failure> {
-        let (process, places, digest) = (self.process.clone(), self.places.clone(), *digest);
-        let work = move |mut verified: Verified| async move {
+        from: BinarySource,
+        time_limit: Millis,
+    ) -> Result<EffectOutput, Failure> {
+        let (process, paths, digest) = (self.process.clone(), self.paths.clone(), *digest);
+        let work = move |mut verified: PreparedGuard| async move {
             if let Some(ready) = verified.as_ref()
                 && ready.digest() == digest
                 && ready.is_ready().await
@@ -162,56 +168,58 @@ impl Executor {
                 return Ok(());
             }
             *verified = None;
-            let whole = prepared(&places.install, &digest).await;
-            *verified = match whole.map_err(of_binary)? {
+            let whole = prepared(&paths.install, &digest).await;
+            *verified = match whole.map_err(binary_failure)? {
                 Some(whole) => Some(whole),
                 None => {
                     let source = match from {
-                        Source::Staged | Source::Backup => places.kept(digest, from).await,
-                        Source::Running => executable(&*process).await?,
+                        BinarySource::Staged | BinarySource::Backup => {
+                            paths.stored_binary(digest, from).await
+                        }
+                        BinarySource::Running => executable(&*process).await?,
                     };
-                    let written = prepare(&source, &places.install, &digest).await;
-                    Some(written.map_err(of_binary)?)
+                    let written = prepare(&source, &paths.install, &digest).await;
+                    Some(written.map_err(binary_failure)?)
                 }
             };
             Ok(())
         };
         let doing = "writing the new binary next to the install path";
-        self.on_files(doing, within, work).await
+        self.with_file_lock(doing, time_limit, work).await
     }
 
-    pub(super) async fn remove_prepared(&self) -> Result<Gave, Failure> {
-        let install = self.places.install.clone();
-        let work = move |mut verified: Verified| async move {
+    pub(super) async fn remove_prepared(&self) -> Result<EffectOutput, Failure> {
+        let install = self.paths.install.clone();
+        let work = move |mut verified: PreparedGuard| async move {
             *verified = None;
-            discard(&install).await.map_err(of_binary)
+            discard(&install).await.map_err(binary_failure)
         };
         let doing = "removing the staged binary next to the install path";
-        self.on_files(doing, REMOVED_WITHIN, work).await
+        self.with_file_lock(doing, REMOVE_TIMEOUT, work).await
     }
 
     /// Runs `work` under the lock on the prepared files, with a timeout.
     ///
     /// File I/O cannot be interrupted inside a system call. After a timeout, the work continues in
     /// the background and keeps the lock, so nothing else touches those files until it finishes.
-    async fn on_files<W>(
+    async fn with_file_lock<W>(
         &self,
         doing: &str,
-        within: Millis,
-        work: impl FnOnce(Verified) -> W,
-    ) -> Result<Gave, Failure>
+        time_limit: Millis,
+        work: impl FnOnce(PreparedGuard) -> W,
+    ) -> Result<EffectOutput, Failure>
     where
         W: Future<Output = Result<(), Failure>> + Send + 'static,
     {
-        let in_turn = async {
+        let locked_work = async {
             let verified = self.verified.clone().lock_owned().await;
             // A spawned task keeps running if this future is dropped.
             tokio::spawn(work(verified)).await
         };
-        match timeout(within.as_duration(), in_turn).await {
-            Ok(Ok(done)) => done.map(|()| Gave::Nothing),
-            Ok(Err(panicked)) => Err(Failure::new(FailureKind::Lasting, panicked.to_string())),
-            Err(_) => Err(timed_out(doing, within)),
+        match timeout(time_limit.as_duration(), locked_work).await {
+            Ok(Ok(done)) => done.map(|()| EffectOutput::Nothing),
+            Ok(Err(panicked)) => Err(Failure::new(FailureKind::Permanent, panicked.to_string())),
+            Err(_) => Err(timed_out(doing, time_limit)),
         }
     }
 
@@ -225,21 +233,21 @@ impl Executor {
         digest: &Digest,
         not_after_ms: Option<u64>,
         locked: bool,
-    ) -> Result<Gave, Failure> {
-        let install = &self.places.install;
+    ) -> Result<EffectOutput, Failure> {
+        let install = &self.paths.install;
         let mut verified = self.verified.lock().await;
         if verified.as_ref().map(Prepared::digest) != Some(*digest) {
             // A previous daemon process prepared the file for a revert. A revert needs no permit,
             // so there is time to hash it.
-            let installed = installed_durably(install, digest);
-            if installed.await.map_err(of_binary)? {
-                return Ok(Gave::Nothing);
+            let installed = is_durably_installed(install, digest);
+            if installed.await.map_err(binary_failure)? {
+                return Ok(EffectOutput::Nothing);
             }
-            *verified = prepared(install, digest).await.map_err(of_binary)?;
+            *verified = prepared(install, digest).await.map_err(binary_failure)?;
         }
         let Some(ready) = verified.as_mut() else {
             return Err(Failure::new(
-                FailureKind::Passing,
+                FailureKind::Transient,
                 format!(
                     "verified binary {} is not staged next to the install path",
                     digest.short()
@@ -252,36 +260,42 @@ impl Executor {
         ready
             .set_locked(locked || awaits_data)
             .await
-            .map_err(of_binary)?;
-        apply_before(ready, not_after_ms).await.map_err(of_binary)?;
-        ready.teach(&self.digests);
+            .map_err(binary_failure)?;
+        apply_before(ready, not_after_ms)
+            .await
+            .map_err(binary_failure)?;
+        ready.cache_digest(&self.digests);
         *verified = None;
-        Ok(Gave::Nothing)
+        Ok(EffectOutput::Nothing)
     }
 }
 
 async fn executable(process: &dyn ProcessManager) -> Result<PathBuf, Failure> {
-    match process.running().await.map_err(of_process)? {
+    match process.find_process().await.map_err(process_failure)? {
         Some(life) => Ok(PathBuf::from(format!("/proc/{}/exe", life.pid))),
         None => Err(Failure::new(
-            FailureKind::Passing,
+            FailureKind::Transient,
             "cannot restore the binary from the running process: the database is not running",
         )),
     }
 }
 
-impl Places {
+impl HostPaths {
     /// Returns the path of a stored binary, preferring the directory that `from` names. The other
     /// directory is equally valid, because files are identified by digest. For example, a rollback
     /// plan stages a binary that is among the backups.
-    async fn kept(&self, digest: Digest, from: Source) -> PathBuf {
+    async fn stored_binary(&self, digest: Digest, from: BinarySource) -> PathBuf {
         let staged = self.artifacts.join(digest.to_string());
         let backup = self.backups.join(digest.to_string());
         let (first, other) = match from {
-            Source::Backup => (backup, staged),
-            Source::Staged | Source::Running => (staged, backup),
+            BinarySource::Backup => (backup, staged),
+            BinarySource::Staged | BinarySource::Running => (staged, backup),
         };
-        let there = tokio::fs::try_exists(&first).await;
-        if there.unwrap_or(false) { first } else { other }
+        let exists = tokio::fs::try_exists(&first).await;
+        if exists.unwrap_or(false) {
+            first
+        } else {
+            other
+        }
     }
 }

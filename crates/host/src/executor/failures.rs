@@ -7,56 +7,56 @@ use aegis_updates_core::host_machine::{Failure, FailureKind};
 
 use crate::{adapter, binary, data, process, trust};
 
-pub fn of_binary(error: binary::Error) -> Failure {
+pub fn binary_failure(error: binary::Error) -> Failure {
     let kind = match error.class() {
-        _ if matches!(error, binary::Error::TooLate) => FailureKind::Lapsed,
+        _ if matches!(error, binary::Error::PermitExpired) => FailureKind::LeaseExpired,
         Class::DiskFull => FailureKind::DiskFull,
-        _ if error.is_worth_a_retry() => FailureKind::Passing,
-        _ => FailureKind::Lasting,
+        _ if error.is_worth_a_retry() => FailureKind::Transient,
+        _ => FailureKind::Permanent,
     };
-    Failure::new(kind, coded(&with_source(&error), error.code()))
+    Failure::new(kind, with_code(&with_source(&error), error.code()))
 }
 
 /// Treats every trust error as permanent.
-pub fn of_trust(error: &trust::Error) -> Failure {
+pub fn trust_failure(error: &trust::Error) -> Failure {
     Failure::new(
-        FailureKind::Lasting,
-        coded(&error.to_string(), error.code()),
+        FailureKind::Permanent,
+        with_code(&error.to_string(), error.code()),
     )
 }
 
 /// Appends the stable error code for scripts and log searches. The message itself may change
 /// between versions.
-fn coded(sentence: &str, code: &str) -> String {
-    format!("{sentence} ({code})")
+fn with_code(message: &str, code: &str) -> String {
+    format!("{message} ({code})")
 }
 
-pub fn of_process(error: process::Error) -> Failure {
+pub fn process_failure(error: process::Error) -> Failure {
     let kind = match &error {
         _ if error.class() == Class::DiskFull => FailureKind::DiskFull,
         process::Error::StillStopping { .. } => FailureKind::TimedOut,
         process::Error::NotAllowed { .. } | process::Error::ForeignDatabase { .. } => {
-            FailureKind::Lasting
+            FailureKind::Permanent
         }
         process::Error::Manager { .. }
         | process::Error::Io(_)
         | process::Error::NoSupervisor { .. }
-        | process::Error::StartFailed { .. } => FailureKind::Passing,
+        | process::Error::StartFailed { .. } => FailureKind::Transient,
     };
     Failure::new(kind, with_source(&error))
 }
 
-pub fn of_data(error: data::Trouble) -> Failure {
+pub fn data_failure(error: data::DataCopyError) -> Failure {
     let kind = match &error {
-        data::Trouble::Files(error) if error.is_disk_full() => FailureKind::DiskFull,
-        data::Trouble::TookTooLong(_) => FailureKind::TimedOut,
-        data::Trouble::Files(_) | data::Trouble::Copy(_) => FailureKind::Passing,
+        data::DataCopyError::Files(error) if error.is_disk_full() => FailureKind::DiskFull,
+        data::DataCopyError::TimedOut(_) => FailureKind::TimedOut,
+        data::DataCopyError::Files(_) | data::DataCopyError::Copy(_) => FailureKind::Transient,
     };
     Failure::new(kind, with_source(&error))
 }
 
-pub fn of_adapter(error: adapter::Error) -> Failure {
-    Failure::new(FailureKind::Passing, with_source(&error))
+pub fn adapter_failure(error: adapter::Error) -> Failure {
+    Failure::new(FailureKind::Transient, with_source(&error))
 }
 
 pub fn timed_out(doing: &str, after: Millis) -> Failure {

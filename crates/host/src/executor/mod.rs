@@ -26,26 +26,28 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::{Effect, Failure, FailureKind, Gave, HealthProbe, Ledger};
+use aegis_updates_core::host_machine::{
+    Effect, EffectOutput, Failure, FailureKind, HealthProbe, Ledger,
+};
 use futures_util::future::BoxFuture;
-pub use local::{Hooks, Local};
+pub use local::{HookRunner, Hooks};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-pub use whole::PROGRAM_ALONE;
+pub use whole::SINGLE_BINARY_RELEASE;
 
 use super::adapter::{self, Adapter};
-use super::binary::{Digests, Prepared, Reach};
-use super::data::Data;
+use super::binary::{DigestCache, FetchConfig, Prepared};
+use super::data::DatabaseDataDir;
 use super::effects::HostEffects;
-use super::files::{self, off_runtime};
+use super::files::{self, run_blocking};
 use super::install::Install;
 use super::ledger_file::LedgerFile;
-use super::link::Link;
+use super::link::ClusterLink;
 use super::lock::ExecutorLock;
 use super::process::{self as manager, ProcessManager};
 use super::protection::Protector;
-use super::readiness::Switch;
+use super::readiness::ReadinessSwitch;
 use super::trust::Keyring;
 
 /// Performs actions on this host's files, the database's process and the database's API.
@@ -53,38 +55,38 @@ pub struct Executor {
     ledger: LedgerFile,
     adapter: Arc<Adapter>,
     process: Arc<dyn ProcessManager>,
-    link: Arc<dyn Link>,
-    places: Places,
-    local: Arc<Local>,
+    link: Arc<dyn ClusterLink>,
+    paths: HostPaths,
+    local: Arc<HookRunner>,
     protector: Option<Protector>,
     /// Held for as long as this daemon runs actions. Child processes inherit it.
     lock: ExecutorLock,
-    digests: Arc<Digests>,
+    digests: Arc<DigestCache>,
     /// The prepared binary next to the install path, if this daemon has verified it. The mutex also
     /// serializes all work on those files.
     verified: Arc<Mutex<Option<Prepared>>>,
     /// The binaries that the ledger references, which must not be pruned.
     needed: Arc<std::sync::Mutex<BTreeSet<Digest>>>,
     /// When unused binaries were last pruned.
-    pruned: std::sync::Mutex<Option<Instant>>,
+    last_pruned: std::sync::Mutex<Option<Instant>>,
     /// The most recent prefetch of an upcoming release.
-    ahead: std::sync::Mutex<fetching::Ahead>,
+    prefetch: std::sync::Mutex<fetching::PrefetchTask>,
 }
 
 /// This host's paths and related settings.
 #[derive(Debug, Clone)]
-pub struct Places {
+pub struct HostPaths {
     pub install: Install,
     /// The directory of staged binaries, named by digest.
     pub artifacts: PathBuf,
     /// The directory of binaries saved for rollbacks, named by digest.
     pub backups: PathBuf,
     /// The database's data directory, or `None` if it is not configured.
-    pub data: Option<Data>,
+    pub data: Option<DatabaseDataDir>,
     /// The database's TCP port.
     pub port: u16,
     /// The settings for downloading releases.
-    pub reach: Reach,
+    pub fetch_config: FetchConfig,
     /// Verifies the signatures of releases.
     pub keyring: Keyring,
 }
@@ -94,8 +96,8 @@ impl Executor {
         ledger: LedgerFile,
         adapter: Arc<Adapter>,
         process: Arc<dyn ProcessManager>,
-        link: Arc<dyn Link>,
-        places: Places,
+        link: Arc<dyn ClusterLink>,
+        paths: HostPaths,
         lock: ExecutorLock,
     ) -> Self {
         Self {
@@ -103,25 +105,25 @@ impl Executor {
             adapter,
             process,
             link,
-            places,
-            local: Local::silent(),
+            paths,
+            local: HookRunner::empty(),
             protector: None,
             lock,
             digests: Arc::default(),
             verified: Arc::default(),
             needed: Arc::default(),
-            pruned: std::sync::Mutex::default(),
-            ahead: std::sync::Mutex::default(),
+            last_pruned: std::sync::Mutex::default(),
+            prefetch: std::sync::Mutex::default(),
         }
     }
 
     /// Enables the hooks and checks from this host's configuration.
-    pub fn heeding(self, local: Arc<Local>) -> Self {
+    pub fn with_hooks(self, local: Arc<HookRunner>) -> Self {
         Self { local, ..self }
     }
 
     /// Enables the data checks.
-    pub fn protected_by(self, protector: Protector) -> Self {
+    pub fn with_protector(self, protector: Protector) -> Self {
         Self {
             protector: Some(protector),
             ..self
@@ -130,25 +132,29 @@ impl Executor {
 
     /// Checks during staging that this host supports what the plan needs besides the swap: its
     /// named hooks, the handover of in-flight work and a data-directory copy.
-    async fn could(
+    async fn check_capabilities(
         &self,
         hooks: &[NodeName],
         delegate: bool,
         copy_data: bool,
     ) -> Result<(), Failure> {
-        self.local.has(hooks).await?;
+        self.local.require_named(hooks).await?;
         if delegate {
             let can = self.adapter.can_delegate();
-            can.map_err(|error| Failure::new(FailureKind::Lasting, error.to_string()))?;
+            can.map_err(|error| Failure::new(FailureKind::Permanent, error.to_string()))?;
         }
         if copy_data {
-            self.could_copy_data().await?;
+            self.check_can_copy_data().await?;
         }
         Ok(())
     }
 
     /// Runs one action. The token is cancelled if its result is no longer needed.
-    async fn effect(&self, effect: &Effect, unwanted: &CancellationToken) -> Result<Gave, Failure> {
+    async fn run_effect(
+        &self,
+        effect: &Effect,
+        cancel: &CancellationToken,
+    ) -> Result<EffectOutput, Failure> {
         match effect {
             Effect::Stage {
                 target,
@@ -159,13 +165,14 @@ impl Executor {
                 hooks,
                 timeout,
             } => {
-                self.could(hooks, *delegates, *back_up_data).await?;
-                self.stage(target, running.as_deref(), url, *timeout, unwanted)
+                self.check_capabilities(hooks, *delegates, *back_up_data)
+                    .await?;
+                self.stage(target, running.as_deref(), url, *timeout, cancel)
                     .await
             }
             Effect::CheckBackup { digest, restore } => {
                 if let Some(backup) = restore {
-                    self.could_restore(backup).await?;
+                    self.check_can_restore(backup).await?;
                 }
                 self.check_backup(digest).await
             }
@@ -199,13 +206,13 @@ impl Executor {
                 restore,
                 timeout,
             } => {
-                self.ready_data(digest, *with, copy.as_ref()).await?;
+                self.prepare_data(digest, *with, copy.as_ref()).await?;
                 if let Some(restore) = restore {
                     self.restore(restore).await?;
                 }
                 self.start(digest, *with, *timeout).await
             }
-            Effect::Data(effect) => self.run_data_effect(effect, unwanted).await,
+            Effect::Data(effect) => self.run_data_effect(effect, cancel).await,
             Effect::AskPeers { timeout } => self.ask_peers(*timeout).await,
             Effect::Check { hooks, timeout } => self.check(hooks, *timeout).await,
         }
@@ -213,51 +220,51 @@ impl Executor {
 }
 
 impl HostEffects for Executor {
-    fn forget(&self) {
-        self.process.forget();
+    fn invalidate_cache(&self) {
+        self.process.invalidate_cache();
     }
 
-    fn keep(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>> {
-        self.needs(ledger);
+    fn persist_ledger(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>> {
+        self.record_needed(ledger);
         let (file, ledger) = (self.ledger.clone(), ledger.clone());
-        Box::pin(off_runtime(move || file.save(&ledger)))
+        Box::pin(run_blocking(move || file.save(&ledger)))
     }
 
     fn run<'a>(
         &'a self,
         effect: &'a Effect,
-        unwanted: &'a CancellationToken,
-    ) -> BoxFuture<'a, Result<Gave, Failure>> {
-        Box::pin(self.effect(effect, unwanted))
+        cancel: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<EffectOutput, Failure>> {
+        Box::pin(self.run_effect(effect, cancel))
     }
 
-    fn probe(&self, drained: bool, patience: Millis) -> BoxFuture<'_, HealthProbe> {
-        Box::pin(self.probe_database(drained, patience))
+    fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe> {
+        Box::pin(self.probe_database(drained, timeout))
     }
 
     fn sample<'a>(
         &'a self,
         ledger: &'a Ledger,
         probe: &'a HealthProbe,
-        switch: &'a Switch,
+        switch: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample> {
-        Box::pin(self.sample_of(ledger, probe, switch))
+        Box::pin(self.build_sample(ledger, probe, switch))
     }
 
-    fn drain_again(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {
+    fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {
         Box::pin(async move { self.adapter.drain(&self.link.peers()).await })
     }
 
-    fn tend(&self) -> BoxFuture<'_, Result<Option<String>, manager::Error>> {
+    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, manager::Error>> {
         Box::pin(async move {
             self.prune().await;
-            self.pin().await;
-            self.fetch_ahead();
-            self.local.tell_again();
+            self.pin_root().await;
+            self.start_prefetch();
+            self.local.retry_undrain_hook();
             if let Some(protector) = &self.protector {
                 protector.tend().await;
             }
-            self.process.tend().await
+            self.process.ensure_manager_running().await
         })
     }
 }

@@ -8,72 +8,79 @@ use aegis_updates_core::fleet::view::{Remarks, Sample};
 use aegis_updates_core::host_machine::{HealthProbe, Ledger};
 use tokio::time::timeout;
 
-use super::process::seen;
-use super::{Executor, Places};
+use super::process::to_process;
+use super::{Executor, HostPaths};
 use crate::adapter::HealthSample;
+use crate::binary::free_space;
 use crate::binary::install::start_lock;
-use crate::binary::room;
 use crate::boot;
-use crate::files::off_runtime;
-use crate::process::{Error, Running, proc};
-use crate::readiness::{State, Switch};
+use crate::files::run_blocking;
+use crate::process::{Error, RunningProcess, proc};
+use crate::readiness::{ReadinessSwitch, State};
 
 const LOCKED: &str = "the binary is locked until a plan starts the database";
 
 impl Executor {
     /// Runs one health probe. The duration limits how long the database may take to respond.
-    pub(super) async fn probe_database(&self, drained: bool, patience: Millis) -> HealthProbe {
+    pub(super) async fn probe_database(
+        &self,
+        drained: bool,
+        response_timeout: Millis,
+    ) -> HealthProbe {
         let at_ms = boot::now_ms();
         // Identify the process first, so that a response from a previous process is never
         // attributed to this one.
-        let looked = self.look().await;
-        let word = self.health(patience).await;
-        let (running, installed, unseen) = match looked {
-            Ok((None, installed)) if word.healthy => (None, installed, Some(self.hidden())),
+        let inspected = self.inspect_process().await;
+        let health = self.health(response_timeout).await;
+        let (running, installed, unseen) = match inspected {
+            Ok((None, installed)) if health.healthy => {
+                (None, installed, Some(self.process_not_found_message()))
+            }
             Ok((running, installed)) => {
-                let silent = running.as_ref().filter(|_| !word.healthy);
-                let unseen = match silent {
-                    Some(running) => self.elsewhere(running.life.pid).await,
+                let unhealthy = running.as_ref().filter(|_| !health.healthy);
+                let unseen = match unhealthy {
+                    Some(running) => self.port_mismatch(running.identity.pid).await,
                     None => None,
                 };
                 (running, installed, unseen)
             }
             Err(error) => (None, None, Some(error.to_string())),
         };
-        let (runs, healthy) = (running.is_some(), word.healthy && running.is_some());
-        let managed = self.process.managed().await;
+        let (runs, healthy) = (running.is_some(), health.healthy && running.is_some());
+        let managed = self.process.manager_status().await;
         let is_locked = !runs && self.is_locked().await;
         HealthProbe {
             at_ms,
             database: Database {
                 digest: running.as_ref().map(|running| running.digest),
                 installed,
-                version: word.version.filter(|_| runs || word.healthy),
+                version: health.version.filter(|_| runs || health.healthy),
                 healthy,
                 drained,
             },
-            answers: word.healthy,
-            unseen,
-            process: running.map(|running| seen(running.life, self.process.restarts())),
+            reports_healthy: health.healthy,
+            process_error: unseen,
+            process: running
+                .map(|running| to_process(running.identity, self.process.restarts_after_crash())),
             detail: match (runs, managed.is_held) {
-                (true, _) => (!healthy).then_some(word.detail),
+                (true, _) => (!healthy).then_some(health.detail),
                 (false, _) if is_locked => Some(LOCKED.to_owned()),
                 (false, true) => Some(format!("stopped through {}", managed.name)),
                 (false, false) => Some("no database process found".to_owned()),
             },
-            serves_alone: self.adapter.serves_alone(),
+            serves_alone: self.adapter.serves_without_peers(),
             managed,
         }
     }
 
     async fn is_locked(&self) -> bool {
-        let install = self.places.install.clone();
-        off_runtime(move || start_lock::is_locked(&install)).await
+        let install = self.paths.install.clone();
+        run_blocking(move || start_lock::is_locked(&install)).await
     }
 
     /// Describes the case that a database responds but its process cannot be found.
-    fn hidden(&self) -> String {
-        let Places { install, port, .. } = &self.places;
+    fn process_not_found_message(&self) -> String {
+        let HostPaths { install, port, .. } = &self.paths;
         let path = install.program().display();
         format!("a database is responding, but no process running {path} was found on port {port}")
     }
@@ -81,9 +88,9 @@ impl Executor {
     /// Returns a message if the process listens on a port other than the configured one. Such a
     /// node stays in rotation, because the same wrong port on every host would otherwise drain the
     /// whole cluster.
-    async fn elsewhere(&self, pid: u32) -> Option<String> {
-        let port = self.places.port;
-        let listens = off_runtime(move || proc::listens_elsewhere(pid, port)).await?;
+    async fn port_mismatch(&self, pid: u32) -> Option<String> {
+        let port = self.paths.port;
+        let listens = run_blocking(move || proc::listens_elsewhere(pid, port)).await?;
         Some(format!(
             "the database listens on port {listens}, but `database.address` has port {port}; correct the \
              configuration and restart the daemon"
@@ -93,23 +100,25 @@ impl Executor {
     /// Returns the running process and the installed binary's digest. An error means that the
     /// process manager or the disk could not be queried, and implies nothing about the database's
     /// health.
-    async fn look(&self) -> Result<(Option<Running>, Option<Digest>), Error> {
-        let running = Running::find(&*self.process, &self.digests).await?;
+    async fn inspect_process(&self) -> Result<(Option<RunningProcess>, Option<Digest>), Error> {
+        let running = RunningProcess::find(&*self.process, &self.digests).await?;
         Ok((running, self.installed().await?))
     }
 
-    async fn health(&self, patience: Millis) -> HealthSample {
-        let answered = timeout(patience.as_duration(), self.adapter.health()).await;
-        answered.unwrap_or_else(|_| HealthSample::sick(format!("no response within {patience}")))
+    async fn health(&self, response_timeout: Millis) -> HealthSample {
+        let response = timeout(response_timeout.as_duration(), self.adapter.health()).await;
+        response.unwrap_or_else(|_| {
+            HealthSample::unhealthy(format!("no response within {response_timeout}"))
+        })
     }
 
     /// Returns the installed binary's digest, or `None` if the file is missing.
     pub(super) async fn installed(&self) -> Result<Option<Digest>, Error> {
         let (digests, path) = (
             self.digests.clone(),
-            self.places.install.program().to_owned(),
+            self.paths.install.program().to_owned(),
         );
-        off_runtime(move || match digests.of_path(&path) {
+        run_blocking(move || match digests.of_path(&path) {
             Ok(digest) => Ok(Some(digest)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(Error::Io(error)),
@@ -118,11 +127,11 @@ impl Executor {
     }
 
     /// Builds the health sample that is sent to the leader every second, from the latest `probe`.
-    pub(super) async fn sample_of(
+    pub(super) async fn build_sample(
         &self,
         ledger: &Ledger,
         probe: &HealthProbe,
-        switch: &Switch,
+        switch: &ReadinessSwitch,
     ) -> Sample {
         let Database {
             digest,
@@ -133,21 +142,24 @@ impl Executor {
         } = probe.database.clone();
         // The leader counts the nodes that serve clients. A database that reports healthy counts
         // even if its process was not found.
-        let hidden = probe.unseen.clone().filter(|_| probe.answers);
-        let artifacts = self.places.artifacts.clone();
-        let room = off_runtime(move || room(&artifacts)).await;
+        let hidden = probe
+            .process_error
+            .clone()
+            .filter(|_| probe.reports_healthy);
+        let artifacts = self.paths.artifacts.clone();
+        let space = run_blocking(move || free_space(&artifacts)).await;
         Sample {
             healthy: healthy || hidden.is_some(),
             version,
             digest,
-            ready: switch.now().state == State::Ready,
+            ready: switch.current().state == State::Ready,
             drained,
             safe_to_stop: self.adapter.safe_to_stop().await,
-            disk_free_bytes: room.map_or(0, |room| room.bytes),
+            disk_free_bytes: space.map_or(0, |space| space.bytes),
             generation: ledger.newest,
             step: ledger.step(),
             remarks: Remarks {
-                unwell: probe.unseen.clone().or(probe.detail.clone()),
+                unwell: probe.process_error.clone().or(probe.detail.clone()),
                 manager: Some(probe.managed.name.clone()).filter(|name| !name.is_empty()),
                 pending: probe.managed.pending.clone(),
                 trouble: hidden
@@ -155,11 +167,11 @@ impl Executor {
                         .missing_data
                         .as_ref()
                         .map(|missing| ledger.missing_data_advice(missing)))
-                    .or(probe.unseen.clone())
+                    .or(probe.process_error.clone())
                     .or(probe.managed.drift.clone())
                     .or(probe.managed.trouble.clone())
-                    .or_else(|| self.local.trouble(ledger.step()))
-                    .or_else(|| switch.forgotten()),
+                    .or_else(|| self.local.problem(ledger.step()))
+                    .or_else(|| switch.stale_poll_warning()),
                 updater: Some(env!("CARGO_PKG_VERSION").to_owned()),
             },
         }

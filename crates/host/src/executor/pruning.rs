@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::host_machine::Ledger;
-use aegis_updates_core::plans::origins::archive_at;
+use aegis_updates_core::plans::origins::archive_digest;
 use tokio::time::Instant;
 
 use super::Executor;
 use crate::binary::archive::unpacked;
 use crate::binary::prune::prune;
-use crate::binary::{Error, discard, lying};
+use crate::binary::{Error, discard, find_any_prepared};
 use crate::files;
 
 const PRUNE_EVERY: Duration = Duration::from_secs(60);
@@ -25,8 +25,8 @@ const BACKUPS_KEPT: usize = 4;
 
 impl Executor {
     /// Records the binaries that the ledger references, to protect them from pruning.
-    pub(super) fn needs(&self, ledger: &Ledger) {
-        *self.needed.lock().unwrap_or_else(PoisonError::into_inner) = ledger.needed();
+    pub(super) fn record_needed(&self, ledger: &Ledger) {
+        *self.needed.lock().unwrap_or_else(PoisonError::into_inner) = ledger.needed_binaries();
     }
 
     /// Returns the digests of the signed releases that can be rolled next. They are kept because an
@@ -35,7 +35,11 @@ impl Executor {
         let (repository, _) = self.link.repository();
         let offers = repository.map(|repository| repository.metadata.offers);
         let offers = offers.into_iter().flatten();
-        offers.flat_map(|release| archive_at(&release.url).into_iter().chain([release.sha256]))
+        offers.flat_map(|release| {
+            archive_digest(&release.url)
+                .into_iter()
+                .chain([release.sha256])
+        })
     }
 
     /// Removes unused binaries if pruning is due and no action is using the files. Each release is
@@ -47,7 +51,12 @@ impl Executor {
             *last = if due { Some(Instant::now()) } else { *last };
             due
         };
-        if !is_due(&mut self.pruned.lock().unwrap_or_else(PoisonError::into_inner)) {
+        if !is_due(
+            &mut self
+                .last_pruned
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        ) {
             return;
         }
         let Ok(mut verified) = self.verified.try_lock() else {
@@ -60,24 +69,24 @@ impl Executor {
             .clone();
         if verified.is_none() {
             // A previous daemon process may have left a prepared binary.
-            *verified = lying(&self.places.install).await.unwrap_or(None);
+            *verified = find_any_prepared(&self.paths.install).await.unwrap_or(None);
         }
         if verified
-            .take_if(|lies| !needed.contains(&lies.digest()))
+            .take_if(|prepared| !needed.contains(&prepared.digest()))
             .is_some()
-            && let Err(error) = discard(&self.places.install).await
+            && let Err(error) = discard(&self.paths.install).await
         {
             tracing::warn!(%error, "failed to remove an unused staged binary next to the install path");
         }
         let mut staged = needed.clone();
         staged.extend(self.offered());
-        let places = self.places.clone();
-        let kept = places.reach.releases_kept;
-        let kept = kept.map_or(BACKUPS_KEPT, NonZeroUsize::get);
-        let pruned = files::off_runtime(move || {
-            let artifacts = prune(&places.artifacts, &staged, STAGED_KEPT)?;
-            let backups = prune(&places.backups, &needed, kept)?;
-            let unpacked = unpacked::prune(&places.install, &needed, kept)?;
+        let paths = self.paths.clone();
+        let keep_count = paths.fetch_config.releases_kept;
+        let keep_count = keep_count.map_or(BACKUPS_KEPT, NonZeroUsize::get);
+        let pruned = files::run_blocking(move || {
+            let artifacts = prune(&paths.artifacts, &staged, STAGED_KEPT)?;
+            let backups = prune(&paths.backups, &needed, keep_count)?;
+            let unpacked = unpacked::prune(&paths.install, &needed, keep_count)?;
             Ok::<_, Error>(artifacts + backups + unpacked)
         });
         match pruned.await {

@@ -6,80 +6,92 @@ use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::host_machine::{Failure, Gave};
+use aegis_updates_core::host_machine::{EffectOutput, Failure};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Executor;
-use super::failures::{of_adapter, of_process, timed_out};
-use super::local::When;
+use super::failures::{adapter_failure, process_failure, timed_out};
+use super::local::HookPhase;
 use crate::adapter::{Peer, RejoinEvidence};
-use crate::process::connections;
+use crate::process::count_active_connections;
 
 /// Connections are polled, because the kernel sends no notification when one closes.
-const CONNECTIONS_LOOK: Duration = Duration::from_millis(100);
+const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Executor {
     /// Drains the database, and then runs the `after_drain` hook and the plan's `before` hooks.
-    pub(super) async fn drain(&self, hooks: &[NodeName], within: Millis) -> Result<Gave, Failure> {
+    pub(super) async fn drain(
+        &self,
+        hooks: &[NodeName],
+        time_limit: Millis,
+    ) -> Result<EffectOutput, Failure> {
         let peers = self.link.peers();
-        timeout(within.as_duration(), self.adapter.drain(&peers))
+        timeout(time_limit.as_duration(), self.adapter.drain(&peers))
             .await
-            .map_err(|_| timed_out("draining", within))?
-            .map_err(of_adapter)?;
-        self.local.tell_drained(within).await?;
-        self.local.run_named(hooks, When::Before).await?;
-        Ok(Gave::Nothing)
+            .map_err(|_| timed_out("draining", time_limit))?
+            .map_err(adapter_failure)?;
+        self.local.on_drained(time_limit).await?;
+        self.local.run_named(hooks, HookPhase::Before).await?;
+        Ok(EffectOutput::Nothing)
     }
 
-    pub(super) async fn undrain(&self) -> Result<Gave, Failure> {
-        self.adapter.undrain().await.map_err(of_adapter)?;
-        self.local.tell_undrained().await;
-        Ok(Gave::Nothing)
+    pub(super) async fn undrain(&self) -> Result<EffectOutput, Failure> {
+        self.adapter.undrain().await.map_err(adapter_failure)?;
+        self.local.on_undrained().await;
+        Ok(EffectOutput::Nothing)
     }
 
     /// Waits until the database has no client connections. A stopped database has none.
-    pub(super) async fn wait_drained(&self, within: Millis) -> Result<Gave, Failure> {
-        let end = Instant::now() + within.as_duration();
+    pub(super) async fn wait_drained(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
+        let end = Instant::now() + time_limit.as_duration();
         loop {
-            let connected = connections(self.places.port).await.map_err(of_process)?;
+            let connected = count_active_connections(self.paths.port)
+                .await
+                .map_err(process_failure)?;
             if connected == 0 {
-                return Ok(Gave::Nothing);
+                return Ok(EffectOutput::Nothing);
             }
-            if Instant::now() + CONNECTIONS_LOOK >= end {
+            if Instant::now() + CONNECTION_POLL_INTERVAL >= end {
                 let doing = format!("waiting for {connected} connections to close");
-                return Err(timed_out(&doing, within));
+                return Err(timed_out(&doing, time_limit));
             }
-            sleep(CONNECTIONS_LOOK).await;
+            sleep(CONNECTION_POLL_INTERVAL).await;
         }
     }
 
-    pub(super) async fn flush(&self, within: Millis, delegates: bool) -> Result<Gave, Failure> {
+    pub(super) async fn flush(
+        &self,
+        time_limit: Millis,
+        delegates: bool,
+    ) -> Result<EffectOutput, Failure> {
         let flushed = async {
             if delegates {
                 self.adapter.delegate().await?;
             }
             self.adapter.flush().await
         };
-        timeout(within.as_duration(), flushed)
+        timeout(time_limit.as_duration(), flushed)
             .await
-            .map_err(|_| timed_out("flushing", within))?
-            .map_err(of_adapter)?;
-        Ok(Gave::Nothing)
+            .map_err(|_| timed_out("flushing", time_limit))?
+            .map_err(adapter_failure)?;
+        Ok(EffectOutput::Nothing)
     }
 
     /// Asks each healthy peer database when it last saw this node. A peer that does not respond
     /// counts as unhealthy and is omitted.
-    pub(super) async fn ask_peers(&self, within: Millis) -> Result<Gave, Failure> {
+    pub(super) async fn ask_peers(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
         if self.adapter.rejoin_evidence() == RejoinEvidence::Itself {
-            return Ok(Gave::Peers(BTreeMap::new()));
+            return Ok(EffectOutput::Peers(BTreeMap::new()));
         }
         let peers = self.link.peers();
-        let asked = join_all(peers.iter().map(|peer| self.ask_peer(peer)));
-        let answers = timeout(within.as_duration(), asked)
+        let queries = join_all(peers.iter().map(|peer| self.ask_peer(peer)));
+        let responses = timeout(time_limit.as_duration(), queries)
             .await
-            .map_err(|_| timed_out("querying the peer databases", within))?;
-        Ok(Gave::Peers(answers.into_iter().flatten().collect()))
+            .map_err(|_| timed_out("querying the peer databases", time_limit))?;
+        Ok(EffectOutput::Peers(
+            responses.into_iter().flatten().collect(),
+        ))
     }
 
     async fn ask_peer(&self, peer: &Peer) -> Option<(String, Option<u64>)> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::outside::{Seen, State, Unit, ended, run};
+use super::outside::{ServiceBackend, ServiceState, ServiceStatus, ended, run};
 use super::{Error, proc};
 use crate::files;
 use crate::install::Install;
@@ -14,7 +14,7 @@ use crate::install::Install;
 ///
 /// `start` starts the database. `status` exits with 0 while the manager keeps the database running,
 /// and with 3 if an operator stopped it, like an init script.
-pub struct Command {
+pub struct CommandBackend {
     pub start: Vec<String>,
     pub status: Vec<String>,
     pub install: Install,
@@ -22,12 +22,12 @@ pub struct Command {
     pub port: u16,
 }
 
-const STOPPED: i32 = 3;
-const NO_STOP: &str = "`manager = \"command\"` cannot keep the database stopped, which is required for a release that \
+const STOPPED_EXIT_CODE: i32 = 3;
+const STOP_UNSUPPORTED: &str = "`manager = \"command\"` cannot keep the database stopped, which is required for a release that \
                        changes the data format";
 
-impl Command {
-    fn of(words: &[String]) -> tokio::process::Command {
+impl CommandBackend {
+    fn build_command(words: &[String]) -> tokio::process::Command {
         let (program, arguments) = words
             .split_first()
             .map_or(("", words), |(first, rest)| (first.as_str(), rest));
@@ -37,35 +37,39 @@ impl Command {
     }
 }
 
-impl Unit for Command {
+impl ServiceBackend for CommandBackend {
     fn name(&self) -> String {
         format!("command ({})", self.start.join(" "))
     }
 
-    fn look(&self) -> BoxFuture<'_, Result<Seen, Error>> {
+    fn query_status(&self) -> BoxFuture<'_, Result<ServiceStatus, Error>> {
         Box::pin(async move {
             let (install, port) = (self.install.clone(), self.port);
-            let pid = files::off_runtime(move || proc::serving(&install, port)).await;
-            let status = ended(&self.name(), Self::of(&self.status)).await?;
+            let pid = files::run_blocking(move || proc::find_database(&install, port)).await;
+            let status = ended(&self.name(), Self::build_command(&self.status)).await?;
             let state = match status.status.code() {
-                Some(0) if pid.is_some() => State::Up,
-                Some(0) => State::Waits,
-                Some(STOPPED) => State::Stopped,
-                _ => State::GaveUp,
+                Some(0) if pid.is_some() => ServiceState::Up,
+                Some(0) => ServiceState::AwaitingRestart,
+                Some(STOPPED_EXIT_CODE) => ServiceState::Stopped,
+                _ => ServiceState::Failed,
             };
-            Ok(Seen {
+            Ok(ServiceStatus {
                 pid,
                 state,
-                restarts: true,
+                auto_restart: true,
                 drift: None,
-                no_stop: Some(NO_STOP.to_owned()),
-                restarted: 0,
+                stop_blocker: Some(STOP_UNSUPPORTED.to_owned()),
+                restart_count: 0,
             })
         })
     }
 
     fn start(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { run(&self.name(), Self::of(&self.start)).await.map(drop) })
+        Box::pin(async move {
+            run(&self.name(), Self::build_command(&self.start))
+                .await
+                .map(drop)
+        })
     }
 
     fn restart(&self) -> BoxFuture<'_, Result<(), Error>> {
@@ -76,12 +80,12 @@ impl Unit for Command {
         Box::pin(async move {
             Err(Error::Manager {
                 manager: self.name(),
-                why: NO_STOP.to_owned(),
+                why: STOP_UNSUPPORTED.to_owned(),
             })
         })
     }
 
-    fn look_age_max(&self) -> Duration {
+    fn status_cache_ttl(&self) -> Duration {
         Duration::from_secs(30)
     }
 }
@@ -92,9 +96,9 @@ mod tests {
 
     use super::*;
 
-    fn command(status: &str) -> Command {
+    fn command(status: &str) -> CommandBackend {
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
-        Command {
+        CommandBackend {
             start: words("true"),
             status: words(status),
             install: PathBuf::from("/nobody/runs/this").into(),
@@ -103,8 +107,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_status_of_the_program_is_the_answer() {
-        assert_eq!(command("true").look().await.unwrap().state, State::Waits);
-        assert_eq!(command("false").look().await.unwrap().state, State::GaveUp);
+    async fn exit_code_determines_the_service_state() {
+        assert_eq!(
+            command("true").query_status().await.unwrap().state,
+            ServiceState::AwaitingRestart
+        );
+        assert_eq!(
+            command("false").query_status().await.unwrap().state,
+            ServiceState::Failed
+        );
     }
 }

@@ -36,7 +36,7 @@ pub enum Error {
     #[error(
         "port {port} is in use by {}, but `database.install_path` is {}; nothing was changed. If that process is \
          the database, configure the path of its binary. Otherwise, configure the correct port",
-        holder(.pid, .executable),
+        describe_port_owner(.pid, .executable),
         .install_path.display()
     )]
     ForeignDatabase {
@@ -64,7 +64,7 @@ impl Error {
     }
 }
 
-fn holder(pid: &Option<u32>, executable: &Option<PathBuf>) -> String {
+fn describe_port_owner(pid: &Option<u32>, executable: &Option<PathBuf>) -> String {
     match (pid, executable) {
         (Some(pid), Some(path)) => format!("process {pid} ({})", path.display()),
         (Some(pid), None) => format!("process {pid}"),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::{pm2, proc};
 
 /// Process managers without a dedicated backend, by the program name in their command line.
-const OTHERS: [&str; 8] = [
+const OTHER_MANAGERS: [&str; 8] = [
     "supervisord",
     "runsv",
     "s6-supervise",
@@ -19,9 +19,9 @@ const OTHERS: [&str; 8] = [
 
 /// The process manager that would restart a running database.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Keeper {
+pub enum DetectedManager {
     /// The built-in supervisor (`run-database`).
-    Own,
+    Builtin,
     Systemd {
         unit: String,
     },
@@ -34,51 +34,51 @@ pub enum Keeper {
         program: String,
     },
     /// Nothing would restart the database.
-    Nobody,
+    Unmanaged,
 }
 
 /// Returns the nearest ancestor of `pid` that is a process manager, or else its systemd unit.
 /// Blocking.
-pub fn keeper_of(pid: u32) -> Keeper {
-    let above = std::iter::successors(proc::parent(pid), |next| proc::parent(*next));
-    for parent in above.take_while(|parent| *parent > 1) {
-        let words = proc::command_line(parent).unwrap_or_default();
-        if words.iter().any(|word| word == "run-database") {
-            return Keeper::Own;
+pub fn detect_manager(pid: u32) -> DetectedManager {
+    let ancestors = std::iter::successors(proc::parent(pid), |next| proc::parent(*next));
+    for parent in ancestors.take_while(|parent| *parent > 1) {
+        let command_line = proc::command_line(parent).unwrap_or_default();
+        if command_line.iter().any(|word| word == "run-database") {
+            return DetectedManager::Builtin;
         }
         if pm2::is_pm2(parent) {
-            return by_pm2(pid, &words);
+            return identify_pm2(pid, &command_line);
         }
-        let names = words
+        let names = command_line
             .iter()
             .take(2)
             .filter_map(|word| word.rsplit('/').next());
         let names: Vec<&str> = names.collect();
-        if let Some(program) = OTHERS.iter().find(|other| names.contains(other)) {
+        if let Some(program) = OTHER_MANAGERS.iter().find(|other| names.contains(other)) {
             let program = (*program).to_owned();
-            return Keeper::Other { program };
+            return DetectedManager::Other { program };
         }
     }
     let group = proc::control_group(pid).unwrap_or_default();
-    if is_a_persons_unit(&group) {
+    if is_user_unit(&group) {
         let program = "systemd --user".to_owned();
-        return Keeper::Other { program };
+        return DetectedManager::Other { program };
     }
     match unit_of(&group) {
-        Some(unit) if is_main(pid, &unit) => Keeper::Systemd { unit },
-        _ => Keeper::Nobody,
+        Some(unit) if is_main_process(pid, &unit) => DetectedManager::Systemd { unit },
+        _ => DetectedManager::Unmanaged,
     }
 }
 
 /// Reads the PM2 process name from the environment of `pid`, and `PM2_HOME` from the PM2 daemon's
 /// process title.
-fn by_pm2(pid: u32, title: &[String]) -> Keeper {
+fn identify_pm2(pid: u32, title: &[String]) -> DetectedManager {
     let title = title.first().map_or("", String::as_str);
     let home = title
         .rsplit_once('(')
         .and_then(|(_, home)| home.split(')').next());
     let names = proc::environment(pid).unwrap_or_default();
-    Keeper::Pm2 {
+    DetectedManager::Pm2 {
         name: names.get("name").cloned().unwrap_or_default(),
         home: PathBuf::from(home.unwrap_or_default()),
     }
@@ -92,20 +92,20 @@ fn unit_of(group: &str) -> Option<String> {
 }
 
 /// Whether the control group is a service of a `systemd --user` instance.
-fn is_a_persons_unit(group: &str) -> bool {
+fn is_user_unit(group: &str) -> bool {
     let unit = unit_of(group);
     group.contains("/user@") && unit.is_some_and(|unit| !unit.starts_with("user@"))
 }
 
 /// Whether `pid` is the unit's main process or a child of it. A process that was started from a
 /// shell or a cron job is also inside a unit, but that unit would not restart it.
-fn is_main(pid: u32, unit: &str) -> bool {
+fn is_main_process(pid: u32, unit: &str) -> bool {
     let mut command = std::process::Command::new("systemctl");
-    let said = command
+    let output = command
         .args(["show", "--property", "MainPID", "--value", unit])
         .output();
-    let main = said.ok().and_then(|said| {
-        let text = String::from_utf8_lossy(&said.stdout).into_owned();
+    let main = output.ok().and_then(|output| {
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
         text.trim().parse::<u32>().ok()
     });
     main.is_some_and(|main| main == pid || proc::parent(pid) == Some(main))
@@ -116,18 +116,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unit_is_named_by_its_control_group() {
+    fn unit_name_comes_from_the_control_group() {
         let unit = |group| unit_of(group);
         assert_eq!(
             unit("/system.slice/aegis.service").as_deref(),
             Some("aegis.service")
         );
         assert_eq!(unit("/user.slice/user-1.slice/session-2.scope"), None);
-        assert!(is_a_persons_unit(
+        assert!(is_user_unit(
             "/user.slice/user@1000.service/app.slice/db.service"
         ));
-        assert!(!is_a_persons_unit(
-            "/user.slice/user@1000.service/app.slice"
-        ));
+        assert!(!is_user_unit("/user.slice/user@1000.service/app.slice"));
     }
 }

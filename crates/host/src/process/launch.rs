@@ -28,7 +28,7 @@ pub struct Launch {
 }
 
 /// Variables that login sessions and service managers set. They do not configure the database.
-const NOT_ITS_OWN: [&str; 27] = [
+const SESSION_VARIABLES: [&str; 27] = [
     "CREDENTIALS_DIRECTORY",
     "DBUS_SESSION_BUS_ADDRESS",
     "DEBIAN_FRONTEND",
@@ -57,16 +57,16 @@ const NOT_ITS_OWN: [&str; 27] = [
     "WATCHDOG_USEC",
     "_",
 ];
-const NOT_ITS_OWN_BEGIN: [&str; 5] = ["LC_", "PM2_", "SSH_", "SUDO_", "XDG_"];
+const SESSION_VARIABLE_PREFIXES: [&str; 5] = ["LC_", "PM2_", "SSH_", "SUDO_", "XDG_"];
 
 /// If a flag's name contains one of these words, its value is hidden in messages.
-const SECRET: [&str; 5] = ["pass", "secret", "token", "key", "credential"];
+const SECRET_FLAG_WORDS: [&str; 5] = ["pass", "secret", "token", "key", "credential"];
 
 impl Launch {
     /// Reads how process `pid` was started. Returns `None` if it has exited or this user may not
     /// inspect it.
-    pub fn of(pid: u32) -> Option<Self> {
-        let (owner, open_files) = proc::rights(pid)?;
+    pub fn from_pid(pid: u32) -> Option<Self> {
+        let (owner, open_files) = proc::owner_and_file_limit(pid)?;
         // By default a database gets this process's hard limit, so only a higher limit needs to be
         // recorded.
         let ours = getrlimit(Resource::Nofile).maximum;
@@ -84,19 +84,19 @@ impl Launch {
     }
 
     /// Returns the environment without the variables that any session has.
-    pub fn own_variables(&self) -> impl Iterator<Item = (&String, &String)> {
+    pub fn database_variables(&self) -> impl Iterator<Item = (&String, &String)> {
         let all = self.environment.iter();
-        all.filter(|(name, _)| is_its_own(name))
+        all.filter(|(name, _)| is_database_variable(name))
     }
 
     /// Describes how this running database differs from `wanted`, or returns `None` if a restart
     /// would change nothing. Environment variables are listed by name only.
-    pub fn differs_from(&self, wanted: &Self) -> Option<String> {
+    pub fn describe_difference(&self, wanted: &Self) -> Option<String> {
         let mut all = Vec::new();
-        let (runs, asked) = (options(&self.arguments), options(&wanted.arguments));
+        let (running, configured) = (options(&self.arguments), options(&wanted.arguments));
         for (words, some, others) in [
-            ("running with", &runs, &asked),
-            ("configured with", &asked, &runs),
+            ("running with", &running, &configured),
+            ("configured with", &configured, &running),
         ] {
             let only = some.iter().filter(|option| !others.contains(option));
             let only: Vec<_> = only.map(Opt::to_string).collect();
@@ -106,7 +106,7 @@ impl Launch {
         }
         let names = self.environment.keys().chain(wanted.environment.keys());
         let names: BTreeSet<_> = names
-            .filter(|name| is_its_own(name) || wanted.environment.contains_key(*name))
+            .filter(|name| is_database_variable(name) || wanted.environment.contains_key(*name))
             .filter(|name| self.environment.get(*name) != wanted.environment.get(*name))
             .map(String::as_str)
             .collect();
@@ -114,20 +114,20 @@ impl Launch {
             let names = names.into_iter().collect::<Vec<_>>().join(", ");
             all.push(format!("environment variables differ: {names}"));
         }
-        let asked = wanted.working_dir.canonicalize();
-        let asked = asked.unwrap_or_else(|_| wanted.working_dir.clone());
-        if self.working_dir != asked {
-            let (runs, asked) = (self.working_dir.display(), asked.display());
+        let configured = wanted.working_dir.canonicalize();
+        let configured = configured.unwrap_or_else(|_| wanted.working_dir.clone());
+        if self.working_dir != configured {
+            let (running, configured) = (self.working_dir.display(), configured.display());
             all.push(format!(
-                "running in {runs} instead of the configured {asked}"
+                "running in {running} instead of the configured {configured}"
             ));
         }
         let user = |launch: &Self| launch.owner.as_ref().map(|owner| owner.user);
-        if let (Some(runs), Some(asked)) = (user(self), user(wanted).or_else(own_user))
-            && runs != asked
+        if let (Some(running), Some(configured)) = (user(self), user(wanted).or_else(current_user))
+            && running != configured
         {
             all.push(format!(
-                "running as user {runs} instead of the configured user {asked}"
+                "running as user {running} instead of the configured user {configured}"
             ));
         }
         (!all.is_empty()).then(|| all.join("; "))
@@ -137,25 +137,25 @@ impl Launch {
 /// Returns the value of any of the flags in `names`, given as `--flag value` or `--flag=value`.
 pub fn argument(arguments: &[String], names: &[&str]) -> Option<String> {
     let pairs = arguments.iter().zip(arguments.iter().skip(1));
-    let apart = pairs
+    let separate = pairs
         .filter(|(flag, _)| names.contains(&flag.as_str()))
         .map(|(_, value)| value.clone());
     let joined = arguments.iter().filter_map(|word| {
         let (flag, value) = word.split_once('=')?;
         names.contains(&flag).then(|| value.to_owned())
     });
-    apart.chain(joined).next()
+    separate.chain(joined).next()
 }
 
-fn own_user() -> Option<u32> {
+fn current_user() -> Option<u32> {
     Some(rustix::process::getuid().as_raw())
 }
 
-fn is_its_own(name: &str) -> bool {
-    !NOT_ITS_OWN.contains(&name)
-        && !NOT_ITS_OWN_BEGIN
+fn is_database_variable(name: &str) -> bool {
+    !SESSION_VARIABLES.contains(&name)
+        && !SESSION_VARIABLE_PREFIXES
             .iter()
-            .any(|begin| name.starts_with(begin))
+            .any(|prefix| name.starts_with(prefix))
 }
 
 /// A flag with its values.
@@ -180,7 +180,8 @@ impl fmt::Display for Opt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = self.0[0].split('=').next().unwrap_or_default();
         let lower = name.to_ascii_lowercase();
-        let is_secret = lower.starts_with('-') && SECRET.iter().any(|word| lower.contains(word));
+        let is_secret =
+            lower.starts_with('-') && SECRET_FLAG_WORDS.iter().any(|word| lower.contains(word));
         if is_secret {
             write!(f, "`{name} (hidden)`")
         } else {
@@ -211,32 +212,33 @@ mod tests {
     }
 
     #[test]
-    fn one_argument_differs_what_differs_is_named_and_no_secret_with_it() {
-        let runs = launch("-p 9091 --data-dir /a -v", &[("PATH", "/bin"), ("X", "1")]);
-        assert_eq!(runs.differs_from(&runs), None);
+    fn difference_names_arguments_and_hides_secrets() {
+        let running = launch("-p 9091 --data-dir /a -v", &[("PATH", "/bin"), ("X", "1")]);
+        assert_eq!(running.describe_difference(&running), None);
         let same = launch("-v --data-dir /a -p 9091", &[("X", "1")]);
         assert_eq!(
-            runs.differs_from(&same),
+            running.describe_difference(&same),
             None,
             "argument order and PATH are ignored"
         );
         let other = launch("-p 9092 --data-dir /a --password horse", &[("X", "2")]);
-        let said = runs.differs_from(&other).unwrap();
+        let difference = running.describe_difference(&other).unwrap();
         assert!(
-            said.contains("running with `-p 9091` `-v`; configured with `-p 9092`"),
-            "{said}"
+            difference.contains("running with `-p 9091` `-v`; configured with `-p 9092`"),
+            "{difference}"
         );
         assert!(
-            said.ends_with("environment variables differ: X") && !said.contains("horse"),
-            "{said}"
+            difference.ends_with("environment variables differ: X")
+                && !difference.contains("horse"),
+            "{difference}"
         );
     }
 
     #[test]
-    fn a_process_tells_what_it_was_started_with() {
-        let own = Launch::of(std::process::id()).unwrap();
+    fn reads_launch_settings_from_proc() {
+        let own = Launch::from_pid(std::process::id()).unwrap();
         assert_eq!(own.working_dir, std::env::current_dir().unwrap());
-        assert_eq!(own.differs_from(&own), None);
-        assert!(Launch::of(u32::MAX).is_none());
+        assert_eq!(own.describe_difference(&own), None);
+        assert!(Launch::from_pid(u32::MAX).is_none());
     }
 }

@@ -29,19 +29,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::host_machine::{Managed, With};
-pub use command::Command;
+use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
+pub use command::CommandBackend;
 pub use error::Error;
 use futures_util::future::BoxFuture;
-pub use outside::Outside;
-pub use own::Own;
+pub use outside::ExternalManager;
+pub use own::BuiltinManager;
 pub use pm2::Pm2;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 pub use systemd::Systemd;
 
-use crate::binary::{Digests, Known};
+use crate::binary::{DigestCache, KnownDigest};
 use crate::files;
 use crate::files::at;
 
@@ -51,7 +51,7 @@ use crate::files::at;
 /// the database usually outlives the daemon.
 pub trait ProcessManager: Send + Sync + 'static {
     /// Returns the database's process, or `None` if it is not running.
-    fn running(&self) -> BoxFuture<'_, Result<Option<Life>, Error>>;
+    fn find_process(&self) -> BoxFuture<'_, Result<Option<ProcessIdentity>, Error>>;
 
     /// Stops the database with a single SIGTERM and waits for it to exit. A repeated call only
     /// waits.
@@ -62,23 +62,27 @@ pub trait ProcessManager: Send + Sync + 'static {
 
     /// Returns an error unless the manager can let the database finish saving its data and then
     /// keep it stopped.
-    fn keeps_down(&self) -> BoxFuture<'_, Result<(), Error>>;
+    fn check_can_stay_stopped(&self) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Passes on the known digest of the installed file, so that a manager which verifies the
     /// binary before a start does not hash it again while the database is down.
-    fn knows(&self, _installed: Option<Known>) {}
+    fn set_installed_digest(&self, _installed: Option<KnownDigest>) {}
 
     /// Starts the installed binary and returns its process. If the database is already running,
     /// returns that process. The built-in supervisor refuses a binary whose digest is not
     /// `expected`.
-    fn start(&self, expected: Digest, with: With) -> BoxFuture<'_, Result<Life, Error>>;
+    fn start(
+        &self,
+        expected: Digest,
+        with: LaunchConfig,
+    ) -> BoxFuture<'_, Result<ProcessIdentity, Error>>;
 
     /// Restarts the process manager itself if it has died, and returns a description of the repair.
     /// Called every second.
-    fn tend(&self) -> BoxFuture<'_, Result<Option<String>, Error>>;
+    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, Error>>;
 
     /// Whether restarting a crashed database is left entirely to this manager.
-    fn restarts(&self) -> bool;
+    fn restarts_after_crash(&self) -> bool;
 
     /// Whether the database gets its arguments and environment from the daemon's configuration.
     fn uses_configured_launch(&self) -> bool {
@@ -87,15 +91,15 @@ pub trait ProcessManager: Send + Sync + 'static {
 
     /// Returns the manager's view of the database, such as its restart count and configuration
     /// drift. Called for every health probe, so it must be cheap.
-    fn managed(&self) -> BoxFuture<'_, Managed>;
+    fn manager_status(&self) -> BoxFuture<'_, ManagerStatus>;
 
     /// Discards cached status, so that the next decision is based on a fresh query.
-    fn forget(&self) {}
+    fn invalidate_cache(&self) {}
 }
 
 /// Identifies a process by its PID and start time, because a PID alone can be reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Life {
+pub struct ProcessIdentity {
     pub pid: u32,
     /// The start time, in clock ticks since boot.
     pub start_ticks: u64,
@@ -103,25 +107,25 @@ pub struct Life {
 
 /// A running database process and the digest of the file that it is executing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Running {
-    pub life: Life,
+pub struct RunningProcess {
+    pub identity: ProcessIdentity,
     pub digest: Digest,
 }
 
-impl Life {
+impl ProcessIdentity {
     /// Returns the identity of process `pid`, or `None` if it is not running.
-    pub fn of(pid: u32) -> Option<Self> {
+    pub fn from_pid(pid: u32) -> Option<Self> {
         let start_ticks = proc::start_ticks(pid)?;
         Some(Self { pid, start_ticks })
     }
 
     pub fn is_running(self) -> bool {
-        Self::of(self.pid) == Some(self)
+        Self::from_pid(self.pid) == Some(self)
     }
 
     /// Opens a pidfd, whose signals cannot reach a later process that reuses the PID. Check
     /// `is_running` afterwards, because the PID may have been reused before this call.
-    pub fn handle(self) -> io::Result<OwnedFd> {
+    pub fn open_pidfd(self) -> io::Result<OwnedFd> {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or(io::ErrorKind::InvalidInput)?;
         Ok(pidfd_open(pid, PidfdFlags::NONBLOCK)?)
@@ -130,7 +134,7 @@ impl Life {
     /// Sends a signal. It is not an error if the process has already exited, because signals are
     /// only used to stop it.
     pub fn signal(self, signal: Signal) -> io::Result<()> {
-        match self.handle() {
+        match self.open_pidfd() {
             Ok(handle) if self.is_running() => match pidfd_send_signal(&handle, signal) {
                 Ok(()) | Err(Errno::SRCH) => Ok(()),
                 Err(errno) => Err(errno.into()),
@@ -142,31 +146,34 @@ impl Life {
     }
 }
 
-impl Running {
+impl RunningProcess {
     /// Asks the manager for the database's process and hashes its executable. Returns `None` if the
     /// database is not running.
     pub async fn find(
         manager: &dyn ProcessManager,
-        digests: &Arc<Digests>,
+        digests: &Arc<DigestCache>,
     ) -> Result<Option<Self>, Error> {
-        match manager.running().await? {
-            Some(life) => Self::of(life, digests).await,
+        match manager.find_process().await? {
+            Some(identity) => Self::from_identity(identity, digests).await,
             None => Ok(None),
         }
     }
 
     /// Hashes the executable of a process. Returns `None` if the process has exited.
-    pub async fn of(life: Life, digests: &Arc<Digests>) -> Result<Option<Self>, Error> {
+    pub async fn from_identity(
+        identity: ProcessIdentity,
+        digests: &Arc<DigestCache>,
+    ) -> Result<Option<Self>, Error> {
         let digests = Arc::clone(digests);
-        files::off_runtime(move || {
-            let executable = proc::open_executable(life.pid);
+        files::run_blocking(move || {
+            let executable = proc::open_executable(identity.pid);
             let digest = executable.and_then(|file| digests.of_file(&file));
             match digest {
                 // The process may have exited during the hashing, and its PID may have been reused.
-                _ if !life.is_running() => Ok(None),
-                Ok(digest) => Ok(Some(Self { life, digest })),
+                _ if !identity.is_running() => Ok(None),
+                Ok(digest) => Ok(Some(Self { identity, digest })),
                 Err(error) => {
-                    let path = format!("/proc/{}/exe", life.pid);
+                    let path = format!("/proc/{}/exe", identity.pid);
                     Err(Error::Io(at("read", Path::new(&path))(error)))
                 }
             }
@@ -179,8 +186,8 @@ impl Running {
 ///
 /// The daemon's own connections are excluded. It probes continuously, so with a slow database one
 /// of them would always be open and the drain would never finish.
-pub async fn connections(port: u16) -> Result<usize, Error> {
-    let counted = files::off_runtime(move || proc::connections(port, std::process::id())).await;
+pub async fn count_active_connections(port: u16) -> Result<usize, Error> {
+    let counted = files::run_blocking(move || proc::connections(port, std::process::id())).await;
     counted.map_err(|error| Error::Io(at("read", "/proc/net/tcp".as_ref())(error)))
 }
 
@@ -189,10 +196,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pid_used_again_is_not_the_database() {
-        let own = Life::of(std::process::id()).unwrap();
+    fn reused_pid_is_a_different_process() {
+        let own = ProcessIdentity::from_pid(std::process::id()).unwrap();
         assert!(own.is_running());
-        let earlier = Life {
+        let earlier = ProcessIdentity {
             start_ticks: own.start_ticks - 1,
             ..own
         };

@@ -12,36 +12,36 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::host_machine::{Managed, With};
+use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
 use futures_util::future::BoxFuture;
 use rustix::process::Signal;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Error, Life, ProcessManager, proc};
+use super::{Error, ProcessIdentity, ProcessManager, proc};
 use crate::files::at;
 use crate::install::Install;
 use crate::{files, json_file};
 
 /// The database is not the daemon's child, so its exit and start are detected by polling.
-const LAP: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for an automatic restart before requesting one. It is usually immediate.
-const WAITS_MAX: Duration = Duration::from_secs(1);
+const AUTO_RESTART_TIMEOUT: Duration = Duration::from_secs(1);
 /// Keeps a hung `systemctl`, `pm2` or configured command from blocking the daemon.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The operations that `ExternalManager` needs from a specific process manager.
-pub trait Unit: Send + Sync + 'static {
+pub trait ServiceBackend: Send + Sync + 'static {
     /// Returns a name for messages, such as `systemd (aegis.service)`.
     fn name(&self) -> String;
 
     /// Returns the command that shows the database's log.
-    fn log(&self) -> String {
+    fn log_command(&self) -> String {
         String::new()
     }
 
     /// Queries the manager for the current status of the service.
-    fn look(&self) -> BoxFuture<'_, Result<Seen, Error>>;
+    fn query_status(&self) -> BoxFuture<'_, Result<ServiceStatus, Error>>;
 
     /// Starts a database that is down and that the manager is not about to restart.
     fn start(&self) -> BoxFuture<'_, Result<(), Error>>;
@@ -54,237 +54,256 @@ pub trait Unit: Send + Sync + 'static {
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>>;
 
     /// How long a result of `query_status` may be cached.
-    fn look_age_max(&self) -> Duration;
+    fn status_cache_ttl(&self) -> Duration;
 
     /// Returns a warning if process `pid` has lost its manager. Called often, so it must not run
     /// any program.
-    fn lost(&self, _pid: u32) -> Option<String> {
+    fn orphan_warning(&self, _pid: u32) -> Option<String> {
         None
     }
 }
 
 /// The state of the database's service, as reported by its process manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct ServiceStatus {
     /// The PID of the database, or of a wrapper script that started it.
     pub pid: Option<u32>,
-    pub state: State,
+    pub state: ServiceState,
     /// Whether the manager restarts the database automatically after a SIGTERM.
-    pub restarts: bool,
+    pub auto_restart: bool,
     /// Why a restart needs an operator's consent, for example because it would apply changes that a
     /// rollback cannot undo.
     pub drift: Option<String>,
     /// Why the manager cannot safely stop the database and keep it stopped.
-    pub no_stop: Option<String>,
+    pub stop_blocker: Option<String>,
     /// The number of automatic restarts since the manager last reset its counter.
-    pub restarted: u64,
+    pub restart_count: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub enum ServiceState {
     /// Running or starting.
     Up,
     /// Down, and the manager will restart it after a delay.
-    Waits,
+    AwaitingRestart,
     /// Stopped on request, usually by an operator.
     Stopped,
     /// Down, and the manager no longer tries to restart it.
-    GaveUp,
+    Failed,
 }
 
 /// The `ProcessManager` for a database that runs under a `ServiceBackend`.
-pub struct Outside {
-    unit: Box<dyn Unit>,
+pub struct ExternalManager {
+    backend: Box<dyn ServiceBackend>,
     install: Install,
     /// The file that records which process was asked to stop. It survives a daemon restart and
     /// prevents a second SIGTERM, which could interrupt the database while it saves its data.
-    note: PathBuf,
-    memory: Mutex<Memory>,
+    stop_record_path: PathBuf,
+    cache: Mutex<Cache>,
 }
 
 #[derive(Default)]
-struct Memory {
-    life: Option<Life>,
-    seen: Option<(Instant, Seen)>,
+struct Cache {
+    identity: Option<ProcessIdentity>,
+    status: Option<(Instant, ServiceStatus)>,
 }
 
-impl Outside {
+impl ExternalManager {
     /// `data_dir` is the daemon's data directory, not the database's.
-    pub fn new(unit: impl Unit, install: impl Into<Install>, data_dir: &std::path::Path) -> Self {
+    pub fn new(
+        backend: impl ServiceBackend,
+        install: impl Into<Install>,
+        data_dir: &std::path::Path,
+    ) -> Self {
         Self {
-            unit: Box::new(unit),
+            backend: Box::new(backend),
             install: install.into(),
-            note: data_dir.join("told-to-end.json"),
-            memory: Mutex::default(),
+            stop_record_path: data_dir.join("told-to-end.json"),
+            cache: Mutex::default(),
         }
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn look(&self) -> Result<Seen, Error> {
-        let seen = self.unit.look().await?;
-        self.memory().seen = Some((Instant::now(), seen.clone()));
-        Ok(seen)
+    async fn refresh_status(&self) -> Result<ServiceStatus, Error> {
+        let status = self.backend.query_status().await?;
+        self.cache().status = Some((Instant::now(), status.clone()));
+        Ok(status)
     }
 
-    async fn find(&self) -> Result<Option<Life>, Error> {
-        let known = self.memory().life;
-        if known.is_some_and(Life::is_running) {
+    async fn find(&self) -> Result<Option<ProcessIdentity>, Error> {
+        let known = self.cache().identity;
+        if known.is_some_and(ProcessIdentity::is_running) {
             return Ok(known);
         }
-        let Some(pid) = self.look().await?.pid else {
+        let Some(pid) = self.refresh_status().await?.pid else {
             return Ok(None);
         };
         let install = self.install.clone();
-        let found = files::off_runtime(move || {
-            proc::running_below(pid, &install.may_run_as()).and_then(Life::of)
+        let found = files::run_blocking(move || {
+            proc::find_in_process_tree(pid, &install.executable_paths())
+                .and_then(ProcessIdentity::from_pid)
         });
         let found = found.await;
-        self.memory().life = found;
+        self.cache().identity = found;
         Ok(found)
     }
 
     /// Returns the process that was last asked to stop.
-    async fn told(&self) -> Option<Life> {
-        let path = self.note.clone();
-        let read = files::off_runtime(move || json_file::read(&path));
+    async fn last_stopped(&self) -> Option<ProcessIdentity> {
+        let path = self.stop_record_path.clone();
+        let read = files::run_blocking(move || json_file::read(&path));
         read.await.ok()?
     }
 
     /// Asks the process to stop, unless it has been asked already.
-    async fn end(&self, life: Life, stays_down: bool) -> Result<(), Error> {
-        if self.told().await == Some(life) {
+    async fn request_stop(&self, identity: ProcessIdentity, stays_down: bool) -> Result<(), Error> {
+        if self.last_stopped().await == Some(identity) {
             return Ok(());
         }
-        let seen = self.look().await?;
-        let path = self.note.clone();
-        let written = files::off_runtime(move || json_file::write(&path, &life));
+        let status = self.refresh_status().await?;
+        let path = self.stop_record_path.clone();
+        let written = files::run_blocking(move || json_file::write(&path, &identity));
         written.await.map_err(Error::Io)?;
-        match seen.restarts {
-            _ if stays_down => self.unit.stop().await,
-            true => life
+        match status.auto_restart {
+            _ if stays_down => self.backend.stop().await,
+            true => identity
                 .signal(Signal::TERM)
                 .map_err(|error| Error::Io(at("signal", "the database".as_ref())(error))),
-            false => self.unit.restart().await,
+            false => self.backend.restart().await,
         }
     }
 
     /// Waits for a new database process, and requests a start if the manager does not start one.
     /// The caller has to apply a timeout.
-    async fn started(&self) -> Result<Life, Error> {
-        let (mut is_told, begun) = (false, Instant::now());
-        let ended = self.told().await;
+    async fn wait_for_start(&self) -> Result<ProcessIdentity, Error> {
+        let (mut start_requested, started_at) = (false, Instant::now());
+        let ended = self.last_stopped().await;
         loop {
             match self.find().await? {
-                Some(life) if Some(life) != ended => return Ok(life),
+                Some(identity) if Some(identity) != ended => return Ok(identity),
                 Some(_) => {}
                 None => {
-                    let state = self.look().await?.state;
-                    let waits = state == State::Waits && begun.elapsed() < WAITS_MAX;
-                    if state != State::Up && !waits {
-                        if is_told && state == State::GaveUp {
-                            let why = format!("{} stopped trying to restart it", self.unit.name());
+                    let state = self.refresh_status().await?.state;
+                    let waits = state == ServiceState::AwaitingRestart
+                        && started_at.elapsed() < AUTO_RESTART_TIMEOUT;
+                    if state != ServiceState::Up && !waits {
+                        if start_requested && state == ServiceState::Failed {
+                            let why =
+                                format!("{} stopped trying to restart it", self.backend.name());
                             return Err(Error::StartFailed { why });
                         }
-                        if !is_told {
-                            self.unit.start().await?;
-                            is_told = true;
+                        if !start_requested {
+                            self.backend.start().await?;
+                            start_requested = true;
                         }
                     }
                 }
             }
-            sleep(LAP).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn said(&self) -> Managed {
-        let recent = self.memory().seen.clone();
-        let recent = recent.filter(|(at, _)| at.elapsed() < self.unit.look_age_max());
-        let seen = match recent {
-            Some((_, seen)) => Ok(seen),
-            None => self.look().await,
+    async fn build_manager_status(&self) -> ManagerStatus {
+        let recent = self.cache().status.clone();
+        let recent = recent.filter(|(at, _)| at.elapsed() < self.backend.status_cache_ttl());
+        let status = match recent {
+            Some((_, status)) => Ok(status),
+            None => self.refresh_status().await,
         };
-        let life = self.memory().life.filter(|life| life.is_running());
-        let (seen, trouble) = match seen {
-            Ok(seen) => (Some(seen), life.and_then(|life| self.unit.lost(life.pid))),
+        let identity = self
+            .cache()
+            .identity
+            .filter(|identity| identity.is_running());
+        let (status, trouble) = match status {
+            Ok(status) => (
+                Some(status),
+                identity.and_then(|identity| self.backend.orphan_warning(identity.pid)),
+            ),
             Err(error) => (None, Some(error.to_string())),
         };
         // A manager that cannot be queried cannot restart the database either. Reporting this as
         // drift fails the update before the node is drained.
-        let unasked = trouble.clone().filter(|_| seen.is_none());
-        Managed {
-            name: self.unit.name(),
-            is_held: seen
+        let query_error = trouble.clone().filter(|_| status.is_none());
+        ManagerStatus {
+            name: self.backend.name(),
+            is_held: status
                 .as_ref()
-                .is_some_and(|seen| seen.state == State::Stopped),
-            restarts: seen.as_ref().map_or(0, |seen| seen.restarted),
-            drift: seen.and_then(|seen| seen.drift).or(unasked),
+                .is_some_and(|status| status.state == ServiceState::Stopped),
+            restarts: status.as_ref().map_or(0, |status| status.restart_count),
+            drift: status.and_then(|status| status.drift).or(query_error),
             pending: None,
-            log: self.unit.log(),
+            log: self.backend.log_command(),
             trouble,
         }
     }
 }
 
-impl ProcessManager for Outside {
-    fn running(&self) -> BoxFuture<'_, Result<Option<Life>, Error>> {
+impl ProcessManager for ExternalManager {
+    fn find_process(&self) -> BoxFuture<'_, Result<Option<ProcessIdentity>, Error>> {
         Box::pin(self.find())
     }
 
-    fn keeps_down(&self) -> BoxFuture<'_, Result<(), Error>> {
+    fn check_can_stay_stopped(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            match self.look().await?.no_stop {
+            match self.refresh_status().await?.stop_blocker {
                 None => Ok(()),
                 Some(why) => Err(Error::Manager {
-                    manager: self.unit.name(),
+                    manager: self.backend.name(),
                     why,
                 }),
             }
         })
     }
 
-    fn stop(&self, within: Duration, stays_down: bool) -> BoxFuture<'_, Result<(), Error>> {
+    fn stop(&self, stop_timeout: Duration, stays_down: bool) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let Some(life) = self.find().await? else {
+            let Some(identity) = self.find().await? else {
                 // The manager may be about to restart the database.
                 return if stays_down {
-                    self.unit.stop().await
+                    self.backend.stop().await
                 } else {
                     Ok(())
                 };
             };
-            self.end(life, stays_down).await?;
+            self.request_stop(identity, stays_down).await?;
             let ended = async {
-                while life.is_running() {
-                    sleep(LAP).await;
+                while identity.is_running() {
+                    sleep(POLL_INTERVAL).await;
                 }
             };
-            let late = |_| Error::StillStopping { timeout: within };
-            timeout(within, ended).await.map_err(late)
+            let late = |_| Error::StillStopping {
+                timeout: stop_timeout,
+            };
+            timeout(stop_timeout, ended).await.map_err(late)
         })
     }
 
     /// Ignores the launch configuration, because the manager has its own.
-    fn start(&self, _expected: Digest, _with: With) -> BoxFuture<'_, Result<Life, Error>> {
-        Box::pin(self.started())
+    fn start(
+        &self,
+        _expected: Digest,
+        _with: LaunchConfig,
+    ) -> BoxFuture<'_, Result<ProcessIdentity, Error>> {
+        Box::pin(self.wait_for_start())
     }
 
-    fn tend(&self) -> BoxFuture<'_, Result<Option<String>, Error>> {
+    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, Error>> {
         Box::pin(async { Ok(None) })
     }
 
-    fn restarts(&self) -> bool {
+    fn restarts_after_crash(&self) -> bool {
         true
     }
 
-    fn managed(&self) -> BoxFuture<'_, Managed> {
-        Box::pin(self.said())
+    fn manager_status(&self) -> BoxFuture<'_, ManagerStatus> {
+        Box::pin(self.build_manager_status())
     }
 
-    fn forget(&self) {
-        self.memory().seen = None;
+    fn invalidate_cache(&self) {
+        self.cache().status = None;
     }
 }
 
@@ -297,10 +316,10 @@ pub async fn run(manager: &str, command: Command) -> Result<String, Error> {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let (program, status) = (program.display(), output.status);
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     Err(Error::Manager {
         manager: manager.to_owned(),
-        why: format!("`{program}` failed ({status}): {}", said.trim()),
+        why: format!("`{program}` failed ({status}): {}", stderr.trim()),
     })
 }
 
@@ -312,8 +331,8 @@ pub async fn ended(manager: &str, mut command: Command) -> Result<Output, Error>
     };
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
     let program = command.as_std().get_program().display();
-    timeout(ANSWER_MAX, output)
+    timeout(COMMAND_TIMEOUT, output)
         .await
-        .map_err(|_| failed(format!("`{program}` timed out after {ANSWER_MAX:?}")))?
+        .map_err(|_| failed(format!("`{program}` timed out after {COMMAND_TIMEOUT:?}")))?
         .map_err(|error| failed(format!("failed to run `{program}`: {error}")))
 }

@@ -12,51 +12,53 @@ use std::sync::{Mutex as Memory, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::host_machine::{Managed, With};
+use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
 use futures_util::future::BoxFuture;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{Error, Life, ProcessManager, proc};
-use crate::binary::Known;
+use super::{Error, ProcessIdentity, ProcessManager, proc};
+use crate::binary::KnownDigest;
 use crate::files::at;
-use crate::supervisor::{Configured, Note, Outcome, Reply, Request, Settings, Status};
+use crate::supervisor::{
+    ConfigComparison, Outcome, Reply, Request, Settings, Status, SupervisorState,
+};
 use crate::{files, supervisor};
 
 /// The timeout for a request. A start may have to hash the binary, which takes far less on any disk
 /// that is fit for a database.
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
-const STATUS_LIMIT: Duration = Duration::from_secs(2);
-const SUPERVISOR_START_LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const SUPERVISOR_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a port that has no visible owner, because the kernel may still be cleaning
 /// up a process that exited.
-const ENDING_LIMIT: Duration = Duration::from_secs(2);
+const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The `ProcessManager` for a database that runs under the built-in supervisor.
 #[derive(Debug)]
-pub struct Own {
+pub struct BuiltinManager {
     settings: Settings,
     /// The database's TCP port on this host.
     port: u16,
     /// Alternative command lines that start a supervisor, such as `aegis-updates run-database
     /// --config FILE`. Each attempt uses the next one.
     commands: Vec<Vec<OsString>>,
-    made: AtomicUsize,
+    spawn_count: AtomicUsize,
     /// Held while a supervisor is spawned, so that concurrent callers spawn only one.
-    making: Mutex<()>,
-    installed: Memory<Option<Known>>,
+    spawn_lock: Mutex<()>,
+    installed: Memory<Option<KnownDigest>>,
     /// Set once the supervisor has been asked to switch to the installed aegis-updates binary.
-    renewed: AtomicBool,
+    reexec_requested: AtomicBool,
 }
 
-impl ProcessManager for Own {
+impl ProcessManager for BuiltinManager {
     /// Falls back to the supervisor's state file and `/proc` if the supervisor does not respond.
-    fn running(&self) -> BoxFuture<'_, Result<Option<Life>, Error>> {
+    fn find_process(&self) -> BoxFuture<'_, Result<Option<ProcessIdentity>, Error>> {
         Box::pin(async move {
             match self.status().await {
                 Ok(status) => Ok(status.database),
-                Err(_) => Ok(self.note().await?.database),
+                Err(_) => Ok(self.load_state().await?.database),
             }
         })
     }
@@ -65,7 +67,7 @@ impl ProcessManager for Own {
         true
     }
 
-    fn keeps_down(&self) -> BoxFuture<'_, Result<(), Error>> {
+    fn check_can_stay_stopped(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { Ok(()) })
     }
 
@@ -73,26 +75,30 @@ impl ProcessManager for Own {
         Box::pin(async move {
             self.ensure_supervisor().await?;
             // The supervisor responds when `timeout` expires. The margin allows for a busy host.
-            let limit = timeout.saturating_add(ANSWER_LIMIT);
+            let limit = timeout.saturating_add(REQUEST_TIMEOUT);
             let reply = self.call(&Request::stop(timeout), limit).await?;
-            done(reply, timeout).map(drop)
+            into_result(reply, timeout).map(drop)
         })
     }
 
-    fn knows(&self, installed: Option<Known>) {
+    fn set_installed_digest(&self, installed: Option<KnownDigest>) {
         *self
             .installed
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = installed;
     }
 
-    fn start(&self, expected: Digest, with: With) -> BoxFuture<'_, Result<Life, Error>> {
+    fn start(
+        &self,
+        expected: Digest,
+        with: LaunchConfig,
+    ) -> BoxFuture<'_, Result<ProcessIdentity, Error>> {
         Box::pin(async move {
             self.ensure_supervisor().await?;
             let reply = self
-                .call(&self.request_to_start(expected, with), ANSWER_LIMIT)
+                .call(&self.start_request(expected, with), REQUEST_TIMEOUT)
                 .await?;
-            let status = done(reply, Duration::ZERO)?;
+            let status = into_result(reply, Duration::ZERO)?;
             status.database.ok_or_else(|| Error::StartFailed {
                 why: format!(
                     "the process exited immediately; see {}",
@@ -102,14 +108,14 @@ impl ProcessManager for Own {
         })
     }
 
-    fn tend(&self) -> BoxFuture<'_, Result<Option<String>, Error>> {
+    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, Error>> {
         Box::pin(async move {
             match self.status().await {
                 Err(Error::NoSupervisor { source, .. }) if is_gone(&source) => {}
                 // A supervisor that is merely slow still holds its lock, so a second one would exit
                 // immediately.
                 Ok(_) => {
-                    self.renew().await;
+                    self.request_reexec().await;
                     return Ok(None);
                 }
                 Err(_) => return Ok(None),
@@ -121,22 +127,22 @@ impl ProcessManager for Own {
         })
     }
 
-    fn restarts(&self) -> bool {
+    fn restarts_after_crash(&self) -> bool {
         true
     }
 
-    fn managed(&self) -> BoxFuture<'_, Managed> {
+    fn manager_status(&self) -> BoxFuture<'_, ManagerStatus> {
         Box::pin(async move {
             let status = self.status().await.ok();
             let configured = status.as_ref().and_then(|status| status.configured.clone());
             let (difference, unreadable) = match configured {
-                Some(Configured::Unreadable { why }) => (None, Some(why)),
-                Some(Configured::Otherwise { how }) => (Some(how), None),
-                Some(Configured::AsItRuns) | None => (None, None),
+                Some(ConfigComparison::Unreadable { why }) => (None, Some(why)),
+                Some(ConfigComparison::Otherwise { how }) => (Some(how), None),
+                Some(ConfigComparison::AsItRuns) | None => (None, None),
             };
             let unreadable = unreadable.map(|why| format!("invalid configuration: {why}"));
             let is_ours = status.as_ref().is_some_and(|status| status.is_ours);
-            Managed {
+            ManagerStatus {
                 name: "its own supervisor".to_owned(),
                 is_held: false,
                 drift: unreadable.or_else(|| {
@@ -154,17 +160,17 @@ impl ProcessManager for Own {
     }
 }
 
-impl Own {
+impl BuiltinManager {
     /// `settings` must come from the same configuration that the supervisor reads.
     pub fn new(settings: Settings, port: u16, commands: Vec<Vec<OsString>>) -> Self {
         Self {
             settings,
             port,
             commands,
-            made: AtomicUsize::new(0),
-            making: Mutex::default(),
+            spawn_count: AtomicUsize::new(0),
+            spawn_lock: Mutex::default(),
             installed: Memory::default(),
-            renewed: AtomicBool::default(),
+            reexec_requested: AtomicBool::default(),
         }
     }
 
@@ -173,16 +179,16 @@ impl Own {
     /// This is done once per daemon start, because the daemon may have been started by a package
     /// upgrade. The request is repeated if a stop is in progress. An older supervisor that does not
     /// know the request keeps running unchanged.
-    async fn renew(&self) {
-        if self.renewed.load(Ordering::Relaxed) {
+    async fn request_reexec(&self) {
+        if self.reexec_requested.load(Ordering::Relaxed) {
             return;
         }
-        let reply = self.call(&Request::Renew, STATUS_LIMIT).await;
-        let later = reply.is_ok_and(|reply| reply.outcome != Outcome::Done);
-        self.renewed.store(!later, Ordering::Relaxed);
+        let reply = self.call(&Request::Renew, STATUS_TIMEOUT).await;
+        let retry_later = reply.is_ok_and(|reply| reply.outcome != Outcome::Done);
+        self.reexec_requested.store(!retry_later, Ordering::Relaxed);
     }
 
-    fn request_to_start(&self, expected: Digest, with: With) -> Request {
+    fn start_request(&self, expected: Digest, with: LaunchConfig) -> Request {
         let installed = self
             .installed
             .lock()
@@ -195,28 +201,28 @@ impl Own {
     }
 
     pub async fn status(&self) -> Result<Status, Error> {
-        Ok(self.call(&Request::Status, STATUS_LIMIT).await?.status)
+        Ok(self.call(&Request::Status, STATUS_TIMEOUT).await?.status)
     }
 
     /// Returns the supervisor's status, after spawning one if none responds. The supervisor
     /// outlives the daemon, and a running database is not affected.
     pub async fn ensure_supervisor(&self) -> Result<Status, Error> {
-        let _making = self.making.lock().await;
+        let _spawn_guard = self.spawn_lock.lock().await;
         if let Ok(status) = self.status().await {
             return Ok(status);
         }
         // A new supervisor starts the database, so first check that no other process has its port.
-        let end = Instant::now() + ENDING_LIMIT;
+        let end = Instant::now() + PORT_RELEASE_TIMEOUT;
         loop {
-            match self.refuse_stranger().await {
+            match self.check_port_owner().await {
                 Err(Error::ForeignDatabase { pid: None, .. }) if Instant::now() < end => {
                     sleep(Duration::from_millis(20)).await;
                 }
                 outcome => break outcome?,
             }
         }
-        self.make_supervisor().await.map_err(Error::Io)?;
-        let end = Instant::now() + SUPERVISOR_START_LIMIT;
+        self.spawn_supervisor().await.map_err(Error::Io)?;
+        let end = Instant::now() + SUPERVISOR_START_TIMEOUT;
         loop {
             match self.status().await {
                 Err(Error::NoSupervisor { .. }) if Instant::now() < end => {
@@ -229,18 +235,19 @@ impl Own {
 
     /// Fails if the database's port is held by a process that is neither the database nor in the
     /// session of a recent one.
-    async fn refuse_stranger(&self) -> Result<(), Error> {
+    async fn check_port_owner(&self) -> Result<(), Error> {
         let port = self.port;
-        let note = self.note().await?;
+        let state = self.load_state().await?;
         let install_path = self.settings.install_path.clone();
-        files::off_runtime(move || {
+        files::run_blocking(move || {
             let listening = proc::listening(port)
                 .map_err(|error| Error::Io(at("read", "/proc/net/tcp".as_ref())(error)))?;
             let ours = |pid: u32| {
                 let session = proc::session(pid);
-                let life = note.database;
-                life.is_some_and(|life| life.pid == pid || session == Some(life.pid))
-                    || session.is_some_and(|session| note.sessions.contains(&session))
+                let identity = state.database;
+                identity
+                    .is_some_and(|identity| identity.pid == pid || session == Some(identity.pid))
+                    || session.is_some_and(|session| state.sessions.contains(&session))
             };
             if listening.sockets == 0 || listening.pid.is_some_and(ours) {
                 return Ok(());
@@ -255,16 +262,16 @@ impl Own {
         .await
     }
 
-    async fn note(&self) -> Result<Note, Error> {
+    async fn load_state(&self) -> Result<SupervisorState, Error> {
         let settings = Settings {
             port: Some(self.port),
             ..self.settings.clone()
         };
-        let note = files::off_runtime(move || Note::recall(&settings));
-        note.await.map_err(Error::Io)
+        let state = files::run_blocking(move || SupervisorState::load(&settings));
+        state.await.map_err(Error::Io)
     }
 
-    async fn make_supervisor(&self) -> Result<(), files::Error> {
+    async fn spawn_supervisor(&self) -> Result<(), files::Error> {
         let data_dir = &self.settings.data_dir;
         let path = data_dir.join("supervisor.log");
         let open = move || {
@@ -272,9 +279,9 @@ impl Own {
             let same = log.try_clone().map_err(at("share", &path))?;
             Ok((log, same))
         };
-        let (stdout, stderr) = files::off_runtime(open).await?;
-        let made = self.made.fetch_add(1, Ordering::Relaxed);
-        let command = self.commands.get(made % self.commands.len().max(1));
+        let (stdout, stderr) = files::run_blocking(open).await?;
+        let spawn_count = self.spawn_count.fetch_add(1, Ordering::Relaxed);
+        let command = self.commands.get(spawn_count % self.commands.len().max(1));
         let [program, arguments @ ..] = command.map_or(&[][..], Vec::as_slice) else {
             let nothing = io::Error::other("no command is configured");
             return Err(at("start a supervisor in", data_dir)(nothing));
@@ -304,7 +311,7 @@ impl Own {
 }
 
 /// Converts a reply to a result. `timeout` is the stop timeout to report in the error.
-fn done(reply: Reply, timeout: Duration) -> Result<Status, Error> {
+fn into_result(reply: Reply, timeout: Duration) -> Result<Status, Error> {
     match reply.outcome {
         Outcome::Done => Ok(reply.status),
         Outcome::StillStopping => Err(Error::StillStopping { timeout }),

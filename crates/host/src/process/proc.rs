@@ -17,11 +17,11 @@ const DEPTH_MAX: usize = 64;
 /// the PID. Returns `None` if the process does not exist or is a zombie.
 pub fn start_ticks(pid: u32) -> Option<u64> {
     let stat = Stat::read(pid)?;
-    (!stat.ended).then_some(stat.start_ticks)
+    (!stat.exited).then_some(stat.start_ticks)
 }
 
 /// Like `start_ticks`, but also works for a child that has exited and has not been reaped.
-pub fn start_ticks_also_when_ended(pid: u32) -> Option<u64> {
+pub fn start_ticks_including_zombie(pid: u32) -> Option<u64> {
     Stat::read(pid).map(|stat| stat.start_ticks)
 }
 
@@ -37,7 +37,7 @@ pub fn parent(pid: u32) -> Option<u32> {
 }
 
 struct Stat {
-    ended: bool,
+    exited: bool,
     parent: u32,
     session: u32,
     start_ticks: u64,
@@ -53,13 +53,13 @@ impl Stat {
     fn parse(text: &str) -> Option<Self> {
         let (_, rest) = text.rsplit_once(')')?;
         let mut fields = rest.split_ascii_whitespace();
-        let ended = matches!(fields.next()?, "Z" | "X" | "x");
+        let exited = matches!(fields.next()?, "Z" | "X" | "x");
         // Fields 4 (ppid), 6 (session) and 22 (starttime). The state above is field 3.
         let parent = fields.next()?.parse().ok()?;
         let session = fields.nth(1)?.parse().ok()?;
         let start_ticks = fields.nth(15)?.parse().ok()?;
         Some(Self {
-            ended,
+            exited,
             parent,
             session,
             start_ticks,
@@ -85,12 +85,12 @@ pub fn executable_path(pid: u32) -> Option<PathBuf> {
 
 /// Returns the process's arguments, starting with the program name.
 pub fn command_line(pid: u32) -> Option<Vec<String>> {
-    texts(&format!("/proc/{pid}/cmdline"))
+    read_nul_separated(&format!("/proc/{pid}/cmdline"))
 }
 
 /// Returns the environment that the process was started with.
 pub fn environment(pid: u32) -> Option<BTreeMap<String, String>> {
-    let pairs = texts(&format!("/proc/{pid}/environ"))?;
+    let pairs = read_nul_separated(&format!("/proc/{pid}/environ"))?;
     let pairs = pairs.iter().filter_map(|pair| pair.split_once('='));
     Some(
         pairs
@@ -99,7 +99,7 @@ pub fn environment(pid: u32) -> Option<BTreeMap<String, String>> {
     )
 }
 
-fn texts(path: &str) -> Option<Vec<String>> {
+fn read_nul_separated(path: &str) -> Option<Vec<String>> {
     let bytes = fs::read(path).ok()?;
     let bytes = bytes.strip_suffix(b"\0").unwrap_or(&bytes);
     let words = bytes.split(|byte| *byte == 0);
@@ -123,7 +123,7 @@ pub fn control_group(pid: u32) -> Option<String> {
 }
 
 /// Returns the process's user and groups, and its soft limit on open files.
-pub fn rights(pid: u32) -> Option<(Owner, Option<u64>)> {
+pub fn owner_and_file_limit(pid: u32) -> Option<(Owner, Option<u64>)> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let numbers = |name: &str| -> Option<Vec<u32>> {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
@@ -146,14 +146,14 @@ pub fn rights(pid: u32) -> Option<(Owner, Option<u64>)> {
 
 /// Returns `pid` or one of its descendants, whichever is executing one of `programs`. Descendants
 /// count because a unit may start the database through a wrapper script.
-pub fn running_below(pid: u32, programs: &[PathBuf]) -> Option<u32> {
+pub fn find_in_process_tree(pid: u32, programs: &[PathBuf]) -> Option<u32> {
     let runs = |pid: u32| executable_path(pid).is_some_and(|path| programs.contains(&path));
     if runs(pid) {
         return Some(pid);
     }
     let descends = |child: u32| {
-        let above = std::iter::successors(parent(child), |next| parent(*next));
-        above.take(DEPTH_MAX).any(|above| above == pid)
+        let ancestors = std::iter::successors(parent(child), |next| parent(*next));
+        ancestors.take(DEPTH_MAX).any(|ancestors| ancestors == pid)
     };
     let mut all = processes().ok()?.into_iter();
     all.find(|child| runs(*child) && descends(*child))
@@ -161,8 +161,8 @@ pub fn running_below(pid: u32, programs: &[PathBuf]) -> Option<u32> {
 
 /// Finds the process that runs the installed binary. If there are several, returns the one that
 /// listens on `port`.
-pub fn serving(install: &Install, port: u16) -> Option<u32> {
-    let programs = install.may_run_as();
+pub fn find_database(install: &Install, port: u16) -> Option<u32> {
+    let programs = install.executable_paths();
     let runs = |pid: &u32| executable_path(*pid).is_some_and(|path| programs.contains(&path));
     let running: Vec<u32> = processes().ok()?.into_iter().filter(runs).collect();
     let listens = || {
@@ -184,13 +184,13 @@ pub fn serving(install: &Install, port: u16) -> Option<u32> {
 /// namespace is not compared, because sandboxed systemd services, including this daemon, have their
 /// own.
 pub fn processes() -> io::Result<Vec<u32>> {
-    let place = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-    let ours = place("self");
+    let pid_namespace = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
+    let ours = pid_namespace("self");
     let entries = fs::read_dir("/proc")?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let here = names.filter(|pid| {
         // If this user may not read the namespace link, include the process.
-        let theirs = place(pid);
+        let theirs = pid_namespace(pid);
         theirs.is_none() || theirs == ours
     });
     Ok(here.filter_map(|name| name.parse().ok()).collect())
@@ -215,7 +215,7 @@ pub fn listening(port: u16) -> io::Result<Listening> {
         pid: if inodes.is_empty() {
             None
         } else {
-            holder(&inodes)?
+            find_socket_owner(&inodes)?
         },
     })
 }
@@ -230,36 +230,36 @@ pub fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
         .partition(|socket| socket.local.port == port);
     let holds = |sockets: &[&Socket]| {
         let inodes: Vec<u64> = sockets.iter().map(|socket| socket.inode).collect();
-        held(pid, &inodes) > 0
+        count_held_sockets(pid, &inodes) > 0
     };
     // The common cases, which avoid scanning the descriptors once per socket.
     if holds(&there) || !holds(&others) {
         return None;
     }
-    let own = others.into_iter().find(|socket| holds(&[socket]));
-    own.map(|socket| socket.local.port)
+    let own_pid = others.into_iter().find(|socket| holds(&[socket]));
+    own_pid.map(|socket| socket.local.port)
 }
 
 /// Counts the established connections to local port `port` that are not idle and whose client is
 /// not process `own_pid`. These are the requests that a drained database is still serving.
-pub fn connections(port: u16, own: u32) -> io::Result<usize> {
+pub fn connections(port: u16, own_pid: u32) -> io::Result<usize> {
     let mut established = sockets()?;
     established.retain(|socket| socket.state == State::Established);
     let far_ends = established.iter().filter(|end| end.remote.port == port);
-    let clients: BTreeMap<(&End, &End), u64> = far_ends
+    let clients: BTreeMap<(&Endpoint, &Endpoint), u64> = far_ends
         .map(|end| ((&end.remote, &end.local), end.inode))
         .collect();
     // Without socket diagnostics, every connection counts as active.
-    let idle = idle::idle(port).unwrap_or_default();
+    let idle = idle::idle_connections(port).unwrap_or_default();
     let is_served = |end: &&Socket| end.local.port == port && !idle.contains(&end.inode);
     let served = established.iter().filter(is_served);
-    let served: Vec<(&End, &End)> = served.map(|end| (&end.local, &end.remote)).collect();
+    let served: Vec<(&Endpoint, &Endpoint)> = served.map(|end| (&end.local, &end.remote)).collect();
     let on_this_host = served.iter().filter_map(|ends| clients.get(ends).copied());
     let on_this_host: Vec<u64> = on_this_host.collect();
     let ours = if on_this_host.is_empty() {
         0
     } else {
-        held(own, &on_this_host)
+        count_held_sockets(own_pid, &on_this_host)
     };
     Ok(served.len() - ours)
 }
@@ -278,7 +278,7 @@ enum State {
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct End {
+struct Endpoint {
     /// In the kernel's hexadecimal notation. An IPv4-mapped IPv6 address is reduced to its IPv4
     /// form.
     address: String,
@@ -287,8 +287,8 @@ struct End {
 
 #[derive(Debug, PartialEq, Eq)]
 struct Socket {
-    local: End,
-    remote: End,
+    local: Endpoint,
+    remote: Endpoint,
     state: State,
     inode: u64,
 }
@@ -306,7 +306,7 @@ fn sockets() -> io::Result<Vec<Socket>> {
     Ok(found)
 }
 
-impl End {
+impl Endpoint {
     fn parse(text: &str) -> Option<Self> {
         let (address, port) = text.rsplit_once(':')?;
         let address = address.strip_prefix(IPV4_MAPPED).unwrap_or(address);
@@ -322,8 +322,8 @@ impl Socket {
     /// retrnsmt uid timeout inode …`.
     fn parse(line: &str) -> Option<Self> {
         let mut fields = line.split_ascii_whitespace();
-        let local = End::parse(fields.nth(1)?)?;
-        let remote = End::parse(fields.next()?)?;
+        let local = Endpoint::parse(fields.nth(1)?)?;
+        let remote = Endpoint::parse(fields.next()?)?;
         let state = match fields.next()? {
             "01" => State::Established,
             "0A" => State::Listen,
@@ -338,13 +338,15 @@ impl Socket {
     }
 }
 
-fn holder(inodes: &[u64]) -> io::Result<Option<u32>> {
-    Ok(processes()?.into_iter().find(|pid| held(*pid, inodes) > 0))
+fn find_socket_owner(inodes: &[u64]) -> io::Result<Option<u32>> {
+    Ok(processes()?
+        .into_iter()
+        .find(|pid| count_held_sockets(*pid, inodes) > 0))
 }
 
 /// Counts how many of the sockets the process has open. Returns 0 if it has exited or this user may
 /// not inspect it.
-fn held(pid: u32, inodes: &[u64]) -> usize {
+fn count_held_sockets(pid: u32, inodes: &[u64]) -> usize {
     let Ok(entries) = fs::read_dir(Path::new("/proc").join(pid.to_string()).join("fd")) else {
         return 0;
     };
@@ -365,20 +367,20 @@ mod tests {
 
     use super::*;
 
-    const NOBODY: u32 = u32::MAX;
+    const NO_PID: u32 = u32::MAX;
 
     #[test]
-    fn a_name_with_blanks_and_parentheses_does_not_shift_the_fields() {
+    fn parses_stat_with_spaces_and_parentheses_in_name() {
         let line = "42 (a) (b c) S 1 42 7 0 -1 4194560 1 0 0 0 1 2 0 0 20 0 1 0 987654 1 1";
         let stat = Stat::parse(line).unwrap();
         assert_eq!(
-            (stat.ended, stat.parent, stat.session, stat.start_ticks),
+            (stat.exited, stat.parent, stat.session, stat.start_ticks),
             (false, 1, 7, 987654)
         );
         assert!(
             Stat::parse("42 (x) Z 1 42 7 0 -1 0 1 0 0 0 1 2 0 0 20 0 1 0 5")
                 .unwrap()
-                .ended
+                .exited
         );
         assert!(Stat::parse("42 (x").is_none());
     }
@@ -386,7 +388,7 @@ mod tests {
     /// systemd runs the daemon in its own mount namespace. If such a process were missed, `doctor`
     /// would report the daemon's own ports as taken.
     #[test]
-    fn a_service_with_mounts_of_its_own_is_found() {
+    fn lists_processes_in_other_mount_namespaces() {
         let mut unshare = std::process::Command::new("unshare");
         let mut child = unshare.args(["--mount", "sleep", "60"]).spawn().unwrap();
         let pid = child.id();
@@ -405,32 +407,32 @@ mod tests {
     }
 
     #[test]
-    fn this_process_is_found_by_all_that_is_asked() {
-        let own = std::process::id();
-        assert!(start_ticks(own).unwrap() > 0);
-        assert!(processes().unwrap().contains(&own));
+    fn inspects_the_current_process() {
+        let own_pid = std::process::id();
+        assert!(start_ticks(own_pid).unwrap() > 0);
+        assert!(processes().unwrap().contains(&own_pid));
         assert_eq!(
-            executable_path(own).unwrap(),
+            executable_path(own_pid).unwrap(),
             std::env::current_exe().unwrap()
         );
         assert_eq!(
-            command_line(own).unwrap()[0],
+            command_line(own_pid).unwrap()[0],
             std::env::args().next().unwrap()
         );
-        assert!(open_executable(own).unwrap().metadata().unwrap().len() > 0);
-        let (owner, open_files) = rights(own).unwrap();
+        assert!(open_executable(own_pid).unwrap().metadata().unwrap().len() > 0);
+        let (owner, open_files) = owner_and_file_limit(own_pid).unwrap();
         assert_eq!(owner.user, rustix::process::getuid().as_raw());
         assert!(open_files > Some(0));
         let program = std::env::current_exe().unwrap();
-        assert_eq!(running_below(own, &[program]), Some(own));
+        assert_eq!(find_in_process_tree(own_pid, &[program]), Some(own_pid));
     }
 
     #[test]
-    fn a_program_is_found_below_the_script_that_started_it() {
+    fn finds_a_program_behind_a_wrapper_script() {
         let mut shell = std::process::Command::new("sh");
         let mut shell = shell.args(["-c", "sleep 60 & wait"]).spawn().unwrap();
         let sleep = [Path::new("/bin/sleep").canonicalize().unwrap()];
-        let found = std::iter::repeat_with(|| running_below(shell.id(), &sleep));
+        let found = std::iter::repeat_with(|| find_in_process_tree(shell.id(), &sleep));
         let found = found.take(1_000_000).flatten().next().unwrap();
         assert_eq!(parent(found), Some(shell.id()));
         shell.kill().unwrap();
@@ -441,28 +443,28 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_and_its_connections_are_counted_by_the_hosts_end_only() {
+    fn counts_only_the_server_side_of_a_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let own = Some(std::process::id());
+        let own_pid = Some(std::process::id());
         assert_eq!(
             listening(port).unwrap(),
             Listening {
                 sockets: 1,
-                pid: own
+                pid: own_pid
             }
         );
-        assert_eq!(connections(port, NOBODY).unwrap(), 0);
+        assert_eq!(connections(port, NO_PID).unwrap(), 0);
         let client = TcpStream::connect(("127.0.0.1", port)).unwrap();
         let (_served, _) = listener.accept().unwrap();
-        assert_eq!(connections(port, NOBODY).unwrap(), 1);
+        assert_eq!(connections(port, NO_PID).unwrap(), 1);
         drop(listener);
         assert_eq!(listening(port).unwrap(), Listening::default());
         drop(client);
     }
 
     #[test]
-    fn what_a_process_holds_itself_is_not_counted_against_it() {
+    fn own_connections_are_not_counted() {
         for (listen, connect) in [
             ("127.0.0.1:0", "127.0.0.1"),
             ("[::]:0", "127.0.0.1"),
@@ -475,16 +477,16 @@ mod tests {
             let port = listener.local_addr().unwrap().port();
             let _client = TcpStream::connect((connect, port)).unwrap();
             let (_served, _) = listener.accept().unwrap();
-            let counted = |own| connections(port, own).unwrap();
-            let found = (counted(NOBODY), counted(std::process::id()));
+            let counted = |own_pid| connections(port, own_pid).unwrap();
+            let found = (counted(NO_PID), counted(std::process::id()));
             assert_eq!(found, (1, 0), "{listen}");
         }
     }
 
     #[test]
-    fn ipv6_lines_parse_as_well() {
+    fn parses_ipv6_socket_lines() {
         let line = "   0: 00000000000000000000000001000000:1D24 00000000000000000000000000000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 12345 1 0000000000000000 100 0 0 10 0";
-        let end = |address: &str, port| End {
+        let end = |address: &str, port| Endpoint {
             address: address.to_owned(),
             port,
         };

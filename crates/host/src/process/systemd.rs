@@ -10,11 +10,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::process::Command;
 
-use super::outside::{Seen, State, Unit, run};
+use super::outside::{ServiceBackend, ServiceState, ServiceStatus, run};
 use super::{Error, proc};
 
 /// The shortest safe `TimeoutStopSec`. The database may need this long to save its data.
-const STOP_LEAST: Duration = Duration::from_secs(300);
+const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,NRestarts,Restart,TimeoutStopUSec,ExecStart,Environment,EnvironmentFiles";
 
 pub struct Systemd {
@@ -32,7 +32,7 @@ impl Systemd {
         Self { unit }
     }
 
-    async fn order(&self, verbs: &[&str]) -> Result<(), Error> {
+    async fn run_systemctl(&self, verbs: &[&str]) -> Result<(), Error> {
         let mut command = systemctl();
         command.args(verbs).arg(&self.unit);
         run(&self.name(), command).await.map(drop)
@@ -41,8 +41,8 @@ impl Systemd {
     async fn properties(&self) -> Result<BTreeMap<String, String>, Error> {
         let mut command = systemctl();
         command.args(["show", "--property", PROPERTIES, &self.unit]);
-        let said = run(&self.name(), command).await?;
-        let known: BTreeMap<_, _> = said
+        let output = run(&self.name(), command).await?;
+        let known: BTreeMap<_, _> = output
             .lines()
             .filter_map(|line| line.split_once('='))
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -72,61 +72,63 @@ fn systemctl() -> Command {
 
 /// Describes how the unit's command line differs from that of the running process, as in "with `2`
 /// instead of `1`".
-fn otherwise(runs: &[String], starts: &str) -> String {
-    let starts: Vec<&str> = starts.split(' ').collect();
-    let runs: Vec<&str> = runs.iter().flat_map(|word| word.split(' ')).collect();
+fn describe_argument_change(running: &[String], unit_args: &str) -> String {
+    let unit_args: Vec<&str> = unit_args.split(' ').collect();
+    let running: Vec<&str> = running.iter().flat_map(|word| word.split(' ')).collect();
     let only = |these: &[&str], those: &[&str]| {
         let only = these.iter().filter(|word| !those.contains(word));
         only.copied().collect::<Vec<_>>().join(" ")
     };
-    match (only(&starts, &runs), only(&runs, &starts)) {
-        (more, less) if more.is_empty() && less.is_empty() => {
+    match (only(&unit_args, &running), only(&running, &unit_args)) {
+        (added, removed) if added.is_empty() && removed.is_empty() => {
             "with its arguments in a different order".to_owned()
         }
-        (more, less) if less.is_empty() => format!("with the additional arguments `{more}`"),
-        (more, less) if more.is_empty() => format!("without `{less}`"),
-        (more, less) => format!("with `{more}` instead of `{less}`"),
+        (added, removed) if removed.is_empty() => {
+            format!("with the additional arguments `{added}`")
+        }
+        (added, removed) if added.is_empty() => format!("without `{removed}`"),
+        (added, removed) => format!("with `{added}` instead of `{removed}`"),
     }
 }
 
 /// Derives the service status from the output of `systemctl show`, and from the command line and
 /// environment of the running process.
-fn seen(
+fn service_status(
     unit: &str,
-    known: &BTreeMap<String, String>,
-    runs: Option<Vec<String>>,
-    has: Option<&BTreeMap<String, String>>,
-) -> Seen {
-    let of = |name: &str| known.get(name).map_or("", String::as_str);
+    properties: &BTreeMap<String, String>,
+    running: Option<Vec<String>>,
+    process_env: Option<&BTreeMap<String, String>>,
+) -> ServiceStatus {
+    let of = |name: &str| properties.get(name).map_or("", String::as_str);
     let state = match (of("ActiveState"), of("SubState")) {
-        (_, "auto-restart" | "auto-restart-queued") => State::Waits,
-        ("failed", _) => State::GaveUp,
-        ("inactive", _) => State::Stopped,
-        _ => State::Up,
+        (_, "auto-restart" | "auto-restart-queued") => ServiceState::AwaitingRestart,
+        ("failed", _) => ServiceState::Failed,
+        ("inactive", _) => ServiceState::Stopped,
+        _ => ServiceState::Up,
     };
     // systemd treats death by SIGTERM, or exit status 0 after it, as a clean exit.
     let restarts = matches!(of("Restart"), "always" | "on-success");
-    let stops_after = span(of("TimeoutStopUSec"));
-    let kills = stops_after.is_some_and(|after| after < STOP_LEAST);
-    let no_stop = kills.then(|| {
+    let stop_timeout = parse_time_span(of("TimeoutStopUSec"));
+    let kills_early = stop_timeout.is_some_and(|after| after < MIN_STOP_TIMEOUT);
+    let stop_blocker = kills_early.then(|| {
         let after = of("TimeoutStopUSec");
         format!(
             "systemd would kill the database {after} into a shutdown, possibly while it is saving data; edit {unit} \
              and set TimeoutStopSec=300"
         )
     });
-    let drift = match argv(of("ExecStart")).zip(runs) {
-        _ if !restarts && kills => no_stop
+    let drift = match argv(of("ExecStart")).zip(running) {
+        _ if !restarts && kills_early => stop_blocker
             .as_ref()
             .map(|why| format!("{why} or Restart=always")),
-        Some((starts, runs)) if starts != runs.join(" ") => Some(format!(
+        Some((unit_args, running)) if unit_args != running.join(" ") => Some(format!(
             "{unit} would restart the database {}, which a rollback cannot undo",
-            otherwise(&runs, &starts)
+            describe_argument_change(&running, &unit_args)
         )),
         // `EnvironmentFile=` overrides `Environment=`, so a unit that has one cannot be compared.
-        _ => has
+        _ => process_env
             .filter(|_| of("EnvironmentFiles").is_empty())
-            .map(|has| changed(&words(of("Environment")), has).join("`, `"))
+            .map(|process_env| changed_variables(&words(of("Environment")), process_env).join("`, `"))
             .filter(|names| !names.is_empty())
             .map(|names| {
                 format!(
@@ -135,21 +137,25 @@ fn seen(
             }),
     };
     let pid = of("MainPID").parse().ok();
-    Seen {
+    ServiceStatus {
         pid: pid.filter(|pid| *pid != 0),
         state,
-        restarts,
+        auto_restart: restarts,
         drift,
-        no_stop,
-        restarted: of("NRestarts").parse().unwrap_or(0),
+        stop_blocker,
+        restart_count: of("NRestarts").parse().unwrap_or(0),
     }
 }
 
 /// Returns the names of the unit's variables that are missing or different in the process. The
 /// values are left out because they may be secrets.
-fn changed(wanted: &[String], has: &BTreeMap<String, String>) -> Vec<String> {
+fn changed_variables(wanted: &[String], process_env: &BTreeMap<String, String>) -> Vec<String> {
     let pairs = wanted.iter().filter_map(|word| word.split_once('='));
-    let other = |(name, value): &(&str, &str)| has.get(*name).is_none_or(|has| has != value);
+    let other = |(name, value): &(&str, &str)| {
+        process_env
+            .get(*name)
+            .is_none_or(|process_env| process_env != value)
+    };
     pairs
         .filter(other)
         .map(|(name, _)| name.to_owned())
@@ -185,7 +191,7 @@ fn argv(command: &str) -> Option<String> {
 }
 
 /// Parses a systemd time span such as `1min 30s`. Returns `None` for `infinity`.
-fn span(text: &str) -> Option<Duration> {
+fn parse_time_span(text: &str) -> Option<Duration> {
     let units = [
         ("us", 0.000_001),
         ("ms", 0.001),
@@ -196,55 +202,60 @@ fn span(text: &str) -> Option<Duration> {
         ("w", 604_800.0),
     ];
     let seconds = text.split_whitespace().map(|part| {
-        let (_, worth) = units.iter().find(|(unit, _)| {
+        let (_, unit_seconds) = units.iter().find(|(unit, _)| {
             let number = part.strip_suffix(unit);
             number.is_some_and(|number| number.parse::<f64>().is_ok())
         })?;
         let number = part.trim_end_matches(|char: char| char.is_ascii_alphabetic());
-        Some(number.parse::<f64>().ok()? * worth)
+        Some(number.parse::<f64>().ok()? * unit_seconds)
     });
     let seconds: Option<f64> = seconds.sum();
     seconds.map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX))
 }
 
-impl Unit for Systemd {
+impl ServiceBackend for Systemd {
     fn name(&self) -> String {
         format!("systemd ({})", self.unit)
     }
 
-    fn log(&self) -> String {
+    fn log_command(&self) -> String {
         format!("journalctl -u {}", self.unit)
     }
 
-    fn look(&self) -> BoxFuture<'_, Result<Seen, Error>> {
+    fn query_status(&self) -> BoxFuture<'_, Result<ServiceStatus, Error>> {
         Box::pin(async move {
-            let known = self.properties().await?;
-            let pid = known.get("MainPID").and_then(|pid| pid.parse().ok());
-            let runs = pid.and_then(proc::command_line);
-            let has = pid.and_then(proc::environment);
-            Ok(seen(&self.unit, &known, runs, has.as_ref()))
+            let properties = self.properties().await?;
+            let pid = properties.get("MainPID").and_then(|pid| pid.parse().ok());
+            let running = pid.and_then(proc::command_line);
+            let process_env = pid.and_then(proc::environment);
+            Ok(service_status(
+                &self.unit,
+                &properties,
+                running,
+                process_env.as_ref(),
+            ))
         })
     }
 
     fn start(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             // This fails if systemd has unloaded the unit, but then there is nothing to reset.
-            let _ = self.order(&["reset-failed"]).await;
+            let _ = self.run_systemctl(&["reset-failed"]).await;
             // `start` would wait for a pending automatic restart. `restart` does not, and it is
             // safe because the database is not running.
-            self.order(&["restart", "--no-block"]).await
+            self.run_systemctl(&["restart", "--no-block"]).await
         })
     }
 
     fn restart(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(self.order(&["restart", "--no-block"]))
+        Box::pin(self.run_systemctl(&["restart", "--no-block"]))
     }
 
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(self.order(&["stop", "--no-block"]))
+        Box::pin(self.run_systemctl(&["stop", "--no-block"]))
     }
 
-    fn look_age_max(&self) -> Duration {
+    fn status_cache_ttl(&self) -> Duration {
         Duration::from_secs(30)
     }
 }
@@ -253,31 +264,36 @@ impl Unit for Systemd {
 mod tests {
     use super::*;
 
-    fn of(text: &str, runs: &str) -> Seen {
+    fn of(text: &str, running: &str) -> ServiceStatus {
         let pairs = text.lines().filter_map(|line| line.trim().split_once('='));
-        let known = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let runs = runs.split_whitespace().map(str::to_owned).collect();
-        let has = [("A", "1"), ("B", "two \"words\"")];
-        let has = has.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        seen(
+        let properties = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let running = running.split_whitespace().map(str::to_owned).collect();
+        let process_env = [("A", "1"), ("B", "two \"words\"")];
+        let process_env = process_env.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        service_status(
             "aegis.service",
-            &known.collect(),
-            Some(runs),
-            Some(&has.into()),
+            &properties.collect(),
+            Some(running),
+            Some(&process_env.into()),
         )
     }
 
     #[test]
-    fn a_unit_is_read_as_systemd_prints_it() {
-        let runs = "ActiveState=active\nSubState=running\nMainPID=12\nNRestarts=2\nRestart=always\nTimeoutStopUSec=1min 30s\n\
+    fn parses_systemctl_show_output() {
+        let running = "ActiveState=active\nSubState=running\nMainPID=12\nNRestarts=2\nRestart=always\nTimeoutStopUSec=1min 30s\n\
                     ExecStart={ path=/x/db ; argv[]=/x/db --port 1 ; ignore_errors=no ; pid=12 }";
-        let seen = of(runs, "/x/db --port 1");
+        let service_status = of(running, "/x/db --port 1");
         assert_eq!(
-            (seen.pid, seen.state, seen.restarts, seen.restarted),
-            (Some(12), State::Up, true, 2)
+            (
+                service_status.pid,
+                service_status.state,
+                service_status.auto_restart,
+                service_status.restart_count
+            ),
+            (Some(12), ServiceState::Up, true, 2)
         );
-        assert_eq!(seen.drift, None);
-        let with = |given| of(&format!("{runs}\nEnvironment={given}"), "/x/db --port 1").drift;
+        assert_eq!(service_status.drift, None);
+        let with = |given| of(&format!("{running}\nEnvironment={given}"), "/x/db --port 1").drift;
         assert_eq!(with("A=1 \"B=two \\\"words\\\"\""), None);
         assert_eq!(
             with("A=2\nEnvironmentFiles=/etc/aegis (ignore_errors=no)"),
@@ -285,31 +301,31 @@ mod tests {
         );
         let drift = with("A=2 C=3").unwrap();
         assert!(drift.contains("different values for `A`, `C`"), "{drift}");
-        let drift = of(runs, "/x/db --port 2").drift.unwrap();
+        let drift = of(running, "/x/db --port 2").drift.unwrap();
         assert!(drift.contains("with `1` instead of `2`"), "{drift}");
-        let never = runs.replace("always", "no");
+        let never = running.replace("always", "no");
         let drift = of(&never, "/x/db --port 1").drift.unwrap();
         assert!(drift.contains("TimeoutStopSec=300"), "{drift}");
-        let patient = never.replace("1min 30s", "infinity");
-        assert_eq!(of(&patient, "/x/db --port 1").drift, None);
+        let no_timeout = never.replace("1min 30s", "infinity");
+        assert_eq!(of(&no_timeout, "/x/db --port 1").drift, None);
         for (text, state) in [
             (
                 "ActiveState=activating\nSubState=auto-restart",
-                State::Waits,
+                ServiceState::AwaitingRestart,
             ),
-            ("ActiveState=failed\nMainPID=0", State::GaveUp),
-            ("ActiveState=inactive\nMainPID=0", State::Stopped),
+            ("ActiveState=failed\nMainPID=0", ServiceState::Failed),
+            ("ActiveState=inactive\nMainPID=0", ServiceState::Stopped),
         ] {
-            let seen = of(text, "");
-            assert_eq!((seen.pid, seen.state), (None, state));
+            let service_status = of(text, "");
+            assert_eq!((service_status.pid, service_status.state), (None, state));
         }
     }
 
     #[test]
-    fn spans_of_time_are_understood() {
-        assert_eq!(span("1min 30s"), Some(Duration::from_secs(90)));
-        assert_eq!(span("1.5s"), Some(Duration::from_millis(1_500)));
-        assert_eq!(span("500ms"), Some(Duration::from_millis(500)));
-        assert_eq!(span("infinity"), None);
+    fn parses_time_spans() {
+        assert_eq!(parse_time_span("1min 30s"), Some(Duration::from_secs(90)));
+        assert_eq!(parse_time_span("1.5s"), Some(Duration::from_millis(1_500)));
+        assert_eq!(parse_time_span("500ms"), Some(Duration::from_millis(500)));
+        assert_eq!(parse_time_span("infinity"), None);
     }
 }

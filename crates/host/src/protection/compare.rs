@@ -6,15 +6,15 @@ use aegis_updates_core::host_machine::{DataOutcome, Failure};
 
 use super::restart::SETTLE;
 use super::state::{Baseline, Restart, State};
-use super::{Protector, lasting, passing, verdict};
+use super::{Protector, permanent_failure, transient_failure, verdict};
 use crate::adapter::REPLICATED_MODEL;
 use crate::inventory::{Inventory, Loss};
 
 impl Protector {
     pub(super) async fn compare(&self) -> Result<DataOutcome, Failure> {
-        let state = self.load().await.map_err(passing)?;
+        let state = self.load().await.map_err(transient_failure)?;
         let mut notes = state.notes.clone();
-        let after = self.observe().await.map_err(passing)?;
+        let after = self.observe().await.map_err(transient_failure)?;
         if let Some(restart) = &state.restart {
             notes.extend(self.find_losses(restart, &state, after.as_ref()).await?);
         }
@@ -24,7 +24,7 @@ impl Protector {
             state.last_known = after.or(state.last_known.take());
         })
         .await
-        .map_err(passing)?;
+        .map_err(transient_failure)?;
         Ok(DataOutcome {
             notes,
             ..DataOutcome::default()
@@ -45,7 +45,7 @@ impl Protector {
         }
         let (inventory, changing) = self.sample(SETTLE).await;
         if !self.adapter.health().await.healthy {
-            return Err(passing(
+            return Err(transient_failure(
                 "the database became unhealthy while it was counted".to_owned(),
             ));
         }
@@ -95,7 +95,7 @@ impl Protector {
         if losses.is_empty() {
             Ok(notes)
         } else {
-            Err(lasting(format!(
+            Err(permanent_failure(format!(
                 "data is missing after the restart ({})",
                 verdict::list(&losses)
             )))

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::describe;
 use crate::binary::install::copy;
-use crate::binary::require_room;
+use crate::binary::require_space;
 use crate::data::COPIES;
 use crate::files::{Error, at};
 use crate::{data, files};
@@ -143,11 +143,11 @@ pub fn copy_to_scratch(source: &Path, data_dir: &Path) -> Result<(PathBuf, Vec<P
 /// Fails if a copy of `source` would not fit.
 pub fn check_room(source: &Path, data_dir: &Path) -> Result<(), String> {
     let root = root(data_dir)?;
-    if data::shares_blocks(&root) {
+    if data::supports_reflinks(&root) {
         return Ok(());
     }
     let needed = data_bytes(source).saturating_add(RESERVE_BYTES);
-    require_room(&root, needed, 8).map_err(|error| format!("the data cannot be copied: {error}"))
+    require_space(&root, needed, 8).map_err(|error| format!("the data cannot be copied: {error}"))
 }
 
 /// Returns the size of the data, without backups and copies.
@@ -235,7 +235,7 @@ fn copy_file(from: &Path, to: &Path) -> Result<bool, Error> {
         let source = File::open(from).map_err(at("open", from))?;
         let before = stamp(&source)?;
         let target = File::create(to).map_err(at("create", to))?;
-        copy::fill(&source, &target).map_err(at("copy to", to))?;
+        copy::copy_contents(&source, &target).map_err(at("copy to", to))?;
         if before.0 == 0 {
             // Aegis truncates a file before it rewrites it.
             #[expect(

@@ -19,9 +19,9 @@ use tokio::process::Command;
 
 use super::{copies, describe, listener, trial};
 use crate::adapter::Adapter;
-use crate::files::{at, off_runtime};
+use crate::files::{at, run_blocking};
 use crate::install::Install;
-use crate::process::Life;
+use crate::process::ProcessIdentity;
 use crate::{files, json_file};
 
 /// The administration tools are not on every user's path.
@@ -136,7 +136,7 @@ impl Helper {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("{}{number}", owner_prefix()));
-        off_runtime(move || {
+        run_blocking(move || {
             helper.create_directory()?;
             json_file::write(&path, &Document { content: job }).map_err(describe)?;
             Ok(path)
@@ -161,7 +161,7 @@ fn owner_prefix() -> String {
     let pid = std::process::id();
     format!(
         "job-{pid}-{}-",
-        Life::of(pid).map_or(0, |life| life.start_ticks)
+        ProcessIdentity::from_pid(pid).map_or(0, |life| life.start_ticks)
     )
 }
 

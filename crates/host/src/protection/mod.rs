@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use self::helper::Helper;
 use super::adapter::Adapter;
 use super::install::Install;
-use super::link::Link;
+use super::link::ClusterLink;
 use super::process::ProcessManager;
 use super::process::launch::{Launch, argument};
 
@@ -38,7 +38,7 @@ pub type ConfiguredLaunch = Arc<dyn Fn() -> Option<Launch> + Send + Sync>;
 pub struct Protector {
     pub adapter: Arc<Adapter>,
     pub process: Arc<dyn ProcessManager>,
-    pub link: Arc<dyn Link>,
+    pub link: Arc<dyn ClusterLink>,
     pub helper: Helper,
     pub install: Install,
     /// Directories that hold binaries by digest.
@@ -61,15 +61,17 @@ impl Protector {
         let outcome = match effect {
             DataEffect::Rehearse(task) => {
                 let rehearsed = cancel.run_until_cancelled(self.rehearse(task)).await;
-                let notes = rehearsed.ok_or_else(Failure::cancelled)?.map_err(lasting)?;
+                let notes = rehearsed
+                    .ok_or_else(Failure::cancelled)?
+                    .map_err(permanent_failure)?;
                 DataOutcome {
                     notes,
                     ..DataOutcome::default()
                 }
             }
-            DataEffect::Protect(task) => self.protect(task).await.map_err(lasting)?,
+            DataEffect::Protect(task) => self.protect(task).await.map_err(permanent_failure)?,
             DataEffect::Compare => self.compare().await?,
-            DataEffect::Replay => self.replay().await.map_err(passing)?,
+            DataEffect::Replay => self.replay().await.map_err(transient_failure)?,
         };
         for note in &outcome.notes {
             tracing::info!(effect = effect.name(), note);
@@ -88,12 +90,12 @@ impl Protector {
     }
 }
 
-fn lasting(detail: String) -> Failure {
-    Failure::new(FailureKind::Lasting, detail)
+fn permanent_failure(detail: String) -> Failure {
+    Failure::new(FailureKind::Permanent, detail)
 }
 
-fn passing(detail: String) -> Failure {
-    Failure::new(FailureKind::Passing, detail)
+fn transient_failure(detail: String) -> Failure {
+    Failure::new(FailureKind::Transient, detail)
 }
 
 /// Formats a file error with its cause.

@@ -12,10 +12,10 @@ use super::helper::Job;
 use super::state::{Baseline, State};
 use super::trial::{self, Observed, Step, Trial, TrialResult};
 use super::verdict::{self, RollbackDecision, RollbackFacts};
-use crate::data::Data;
-use crate::files::off_runtime;
+use crate::data::DatabaseDataDir;
+use crate::files::run_blocking;
 use crate::inventory::{Inventory, Loss};
-use crate::process::Life;
+use crate::process::ProcessIdentity;
 use crate::process::launch::Launch;
 
 const SKIP_ADVICE: &str = "To proceed without a rehearsal, add --skip-rehearsal";
@@ -80,7 +80,7 @@ impl Protector {
                 .map_err(|refusal| format!("the database runs without --data-dir, so {refusal}"));
         };
         let read = self.configured_launch.clone();
-        let launch = off_runtime(move || read())
+        let launch = run_blocking(move || read())
             .await
             .unwrap_or_else(|| live.launch.clone());
         if self
@@ -232,8 +232,8 @@ impl Protector {
 
     /// Whether the roll was made with `--back-up-data`, whose rollback restores everything.
     pub(super) async fn restores_whole_directory(&self, target: Digest) -> bool {
-        let data = self.data_dir.clone().map(Data::new);
-        off_runtime(move || data.is_some_and(|data| data.is_kept_for(&target))).await
+        let data = self.data_dir.clone().map(DatabaseDataDir::new);
+        run_blocking(move || data.is_some_and(|data| data.needs_restore(&target))).await
     }
 
     fn without_data_dir(&self, live: &Baseline) -> Result<Vec<Loss>, String> {
@@ -267,7 +267,7 @@ impl Protector {
         live: &Baseline,
     ) -> Result<Step, String> {
         let read = self.configured_launch.clone();
-        let is_supervised = off_runtime(move || read().is_some()).await;
+        let is_supervised = run_blocking(move || read().is_some()).await;
         let then = state.copy_of(target).map(|copy| &copy.launch);
         let then = then.filter(|then| {
             is_supervised && self.data_dir_of(then) == self.data_dir_of(&live.launch)
@@ -277,7 +277,7 @@ impl Protector {
 
     async fn step(&self, binary: Digest, launch: &Launch) -> Result<Step, String> {
         let name = binary.to_string();
-        let mut places: Vec<PathBuf> = match self.install.releases() {
+        let mut places: Vec<PathBuf> = match self.install.releases_dir() {
             Some(releases) => vec![releases.join(&name)],
             None => self.binaries.iter().map(|kept| kept.join(&name)).collect(),
         };
@@ -287,7 +287,7 @@ impl Protector {
             .last_known
             .is_some_and(|known| known.binary == binary)
         {
-            places.push(self.install.replaced().to_owned());
+            places.push(self.install.swap_path().to_owned());
         }
         let release = places.into_iter().find(|place| place.exists());
         Ok(Step {
@@ -311,7 +311,7 @@ impl Protector {
         steps: Vec<Step>,
     ) -> Result<TrialResult, String> {
         let ran = async {
-            let running = self.process.running().await.ok().flatten();
+            let running = self.process.find_process().await.ok().flatten();
             let trial = Trial {
                 data_dir: self
                     .data_dir_of(&baseline.launch)
@@ -322,7 +322,7 @@ impl Protector {
                 memory_bytes: running.and_then(|life| trial::resident_bytes(life.pid)),
                 start_timeout: task.start_timeout,
                 stop_timeout: task.stop_timeout,
-                daemon: Life::of(std::process::id()),
+                daemon: ProcessIdentity::from_pid(std::process::id()),
             };
             let mut result: TrialResult = self.helper.run(Job::Trial(trial)).await?;
             result.live.fill_gaps(&baseline.inventory);

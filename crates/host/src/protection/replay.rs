@@ -148,7 +148,7 @@ impl Protector {
         }
     }
 
-    /// Starts the listener if necessary, and waits until `is_done`.
+    /// Starts the listener if necessary, and waits until `is_up_to_date`.
     async fn await_listener(
         &self,
         settings: &Settings,

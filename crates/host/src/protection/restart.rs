@@ -11,10 +11,10 @@ use super::copies::{self, Restore, Save};
 use super::helper::Job;
 use super::state::Restart;
 use super::verdict::RollbackDecision;
-use super::{Protector, describe, lasting};
+use super::{Protector, describe, permanent_failure};
 use crate::adapter::REPLICATED_MODEL;
 use crate::binary::install::start_lock;
-use crate::files::off_runtime;
+use crate::files::run_blocking;
 use crate::inventory::Inventory;
 
 /// Aegis retries an outgoing replicated write for 0.6 s. The node is sampled for longer than that
@@ -115,7 +115,7 @@ impl Protector {
         {
             self.helper.run::<()>(Job::CheckRoom(data_dir)).await?;
         }
-        let can_stay_down = self.process.keeps_down().await.is_ok();
+        let can_stay_down = self.process.check_can_stay_stopped().await.is_ok();
         outcome.protection = Protection {
             compares: true,
             stays_down: can_stay_down && !restart.files_done,
@@ -205,7 +205,7 @@ impl Protector {
                 let _ = self.update(|state| state.notes.push(note)).await;
                 Ok(())
             }
-            result => result.map_err(lasting),
+            result => result.map_err(permanent_failure),
         }
     }
 
@@ -256,7 +256,7 @@ impl Protector {
         if !save.restore.files.is_empty() {
             // Nothing may start the database on half-restored files. The start removes the lock.
             let install = self.install.clone();
-            off_runtime(move || start_lock::lock(&install))
+            run_blocking(move || start_lock::lock(&install))
                 .await
                 .map_err(describe)?;
         }

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{Protector, describe};
-use crate::binary::Digests;
-use crate::files::off_runtime;
+use crate::binary::DigestCache;
+use crate::files::run_blocking;
 use crate::inventory::Inventory;
 use crate::json_file;
-use crate::process::Running;
+use crate::process::RunningProcess;
 use crate::process::launch::Launch;
 
 const SAMPLE_PAUSE: Duration = Duration::from_millis(200);
@@ -93,7 +93,7 @@ impl State {
 impl Protector {
     pub(super) async fn load(&self) -> Result<State, String> {
         let path = self.helper.directory.join("state.json");
-        let state = off_runtime(move || json_file::read(&path)).await;
+        let state = run_blocking(move || json_file::read(&path)).await;
         Ok(state.map_err(describe)?.unwrap_or_default())
     }
 
@@ -102,7 +102,7 @@ impl Protector {
         let mut state = self.load().await?;
         change(&mut state);
         let helper = self.helper.clone();
-        off_runtime(move || {
+        run_blocking(move || {
             helper.create_directory()?;
             json_file::write(&helper.directory.join("state.json"), &state).map_err(describe)
         })
@@ -118,10 +118,12 @@ impl Protector {
         if !inventory.is_usable() {
             return Ok(None);
         }
-        let running = Running::find(&*self.process, &std::sync::Arc::new(Digests::default())).await;
+        let running =
+            RunningProcess::find(&*self.process, &std::sync::Arc::new(DigestCache::default()))
+                .await;
         let running = running.map_err(|error| error.to_string())?;
-        let found =
-            running.and_then(|running| Some((running.digest, Launch::of(running.life.pid)?)));
+        let found = running
+            .and_then(|running| Some((running.digest, Launch::from_pid(running.identity.pid)?)));
         let (binary, launch) =
             found.ok_or("cannot read the arguments of the database's process")?;
         Ok(Some(Baseline {

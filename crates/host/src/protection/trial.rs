@@ -25,7 +25,7 @@ use super::verdict::LiveCounts;
 use crate::adapter::Adapter;
 use crate::install::Install;
 use crate::inventory::Inventory;
-use crate::process::Life;
+use crate::process::ProcessIdentity;
 use crate::process::launch::Launch;
 use crate::session;
 use crate::supervisor::log;
@@ -50,7 +50,7 @@ pub struct Trial {
     pub start_timeout: Millis,
     pub stop_timeout: Millis,
     /// The trial ends if this process does.
-    pub daemon: Option<Life>,
+    pub daemon: Option<ProcessIdentity>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -138,7 +138,7 @@ pub async fn run(trial: &Trial, job: &Path, adapter: &Adapter) -> Result<TrialRe
     };
     let torn = before.0.keys().filter(is_torn).cloned().collect();
     let cancelled = async {
-        while job.exists() && trial.daemon.is_none_or(Life::is_running) {
+        while job.exists() && trial.daemon.is_none_or(ProcessIdentity::is_running) {
             sleep(POLL * 5).await;
         }
     };
@@ -258,7 +258,7 @@ async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child
     let failed =
         |error: std::io::Error| format!("cannot start {}: {error}", step.release.display());
     let executable = || Permissions::from_mode(0o755);
-    let release = directory.join(install.replaced().file_name().unwrap_or_default());
+    let release = directory.join(install.swap_path().file_name().unwrap_or_default());
     fs::create_dir(directory)
         .and_then(|()| fs::set_permissions(directory, executable()))
         .map_err(failed)?;
@@ -292,7 +292,7 @@ async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child
     // A user namespace maps a single user, and that user is already the database's.
     let has_all_users =
         fs::read_to_string("/proc/self/setgroups").is_ok_and(|mode| mode.trim() == "allow");
-    session::own_session(
+    session::set_new_session(
         &mut command,
         launch.limits,
         launch.owner.as_ref().filter(|_| has_all_users),

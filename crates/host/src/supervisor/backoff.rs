@@ -7,46 +7,47 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Short enough that a single crash is barely noticed.
-const FIRST: Duration = Duration::from_millis(500);
+const INITIAL_DELAY: Duration = Duration::from_millis(500);
 /// Long enough that a broken database does not fill its logs.
-const LONGEST: Duration = Duration::from_secs(30);
+const MAX_DELAY: Duration = Duration::from_secs(30);
 /// A process that ran for this long resets the backoff.
 const HEALTHY_AFTER: Duration = Duration::from_secs(60);
-const ALARM_ENDS: usize = 5;
-const ALARM_WINDOW: Duration = Duration::from_secs(300);
+const CRASH_LOOP_FAILURES: usize = 5;
+const CRASH_LOOP_WINDOW: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
 pub struct Backoff {
     failures: u32,
-    ends: VecDeque<Instant>,
+    failure_times: VecDeque<Instant>,
 }
 
 impl Backoff {
     /// Records a crash or a failed start, and returns the delay before the next start.
-    pub fn failed(&mut self, now: Instant, lived: Duration) -> Duration {
-        if lived >= HEALTHY_AFTER {
+    pub fn record_failure(&mut self, now: Instant, uptime: Duration) -> Duration {
+        if uptime >= HEALTHY_AFTER {
             self.failures = 0;
         }
-        let delay = FIRST
+        let delay = INITIAL_DELAY
             .saturating_mul(1 << self.failures.min(16))
-            .min(LONGEST);
+            .min(MAX_DELAY);
         self.failures += 1;
-        self.ends.push_back(now);
-        if self.ends.len() > ALARM_ENDS {
-            self.ends.pop_front();
+        self.failure_times.push_back(now);
+        if self.failure_times.len() > CRASH_LOOP_FAILURES {
+            self.failure_times.pop_front();
         }
         delay
     }
 
     /// Resets the delay, so that earlier crashes do not slow down an explicitly requested start.
-    pub fn begin_anew(&mut self) {
+    pub fn reset(&mut self) {
         self.failures = 0;
     }
 
     /// Whether there were five failures in the last five minutes.
     pub fn is_crash_loop(&self, now: Instant) -> bool {
-        let oldest = self.ends.front();
-        self.ends.len() >= ALARM_ENDS && oldest.is_some_and(|end| now - *end <= ALARM_WINDOW)
+        let oldest = self.failure_times.front();
+        self.failure_times.len() >= CRASH_LOOP_FAILURES
+            && oldest.is_some_and(|end| now - *end <= CRASH_LOOP_WINDOW)
     }
 }
 
@@ -55,30 +56,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double_to_the_longest_and_begin_anew_after_a_long_life() {
+    fn delay_doubles_and_resets_after_a_long_run() {
         let mut backoff = Backoff::default();
         let now = Instant::now();
         let mut delays = Vec::new();
         for _ in 0..8 {
-            delays.push(backoff.failed(now, Duration::from_secs(1)).as_millis());
+            delays.push(
+                backoff
+                    .record_failure(now, Duration::from_secs(1))
+                    .as_millis(),
+            );
         }
         assert_eq!(delays, [500, 1000, 2000, 4000, 8000, 16000, 30000, 30000]);
-        assert_eq!(backoff.failed(now, Duration::from_secs(60)), FIRST);
-        assert_eq!(backoff.failed(now, Duration::ZERO), 2 * FIRST);
-        backoff.begin_anew();
-        assert_eq!(backoff.failed(now, Duration::ZERO), FIRST);
+        assert_eq!(
+            backoff.record_failure(now, Duration::from_secs(60)),
+            INITIAL_DELAY
+        );
+        assert_eq!(
+            backoff.record_failure(now, Duration::ZERO),
+            2 * INITIAL_DELAY
+        );
+        backoff.reset();
+        assert_eq!(backoff.record_failure(now, Duration::ZERO), INITIAL_DELAY);
     }
 
     #[test]
-    fn five_ends_in_five_minutes_are_a_crash_loop() {
+    fn five_failures_in_five_minutes_are_a_crash_loop() {
         let mut backoff = Backoff::default();
         let start = Instant::now();
         for minute in 0..4 {
-            backoff.failed(start + Duration::from_secs(60 * minute), Duration::ZERO);
+            backoff.record_failure(start + Duration::from_secs(60 * minute), Duration::ZERO);
         }
         let fifth = start + Duration::from_secs(240);
         assert!(!backoff.is_crash_loop(fifth));
-        backoff.failed(fifth, Duration::ZERO);
+        backoff.record_failure(fifth, Duration::ZERO);
         assert!(backoff.is_crash_loop(fifth));
         assert!(!backoff.is_crash_loop(start + Duration::from_secs(301)));
     }

@@ -13,39 +13,39 @@ use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
 use super::log;
-use super::wire::Exit;
+use super::wire::ProcessExit;
 use crate::files::{Error, at};
 use crate::process::launch::Launch;
-use crate::process::{Life, proc};
+use crate::process::{ProcessIdentity, proc};
 use crate::{files, session};
 
 /// How often to check whether an adopted process has exited. A restart after a crash is delayed by
 /// half a second anyway.
-const FOUND_LOOK_INTERVAL: Duration = Duration::from_millis(100);
-const ZOMBIE_LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const ADOPTED_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const REAP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-pub struct Database {
-    pub life: Life,
+pub struct DatabaseProcess {
+    pub identity: ProcessIdentity,
     /// Whether SIGTERM has been sent. A second one could interrupt the database while it saves its
     /// data.
     pub stopping: bool,
     since: Instant,
     /// A pidfd, so that signals cannot reach a later process that reuses the PID.
-    handle: OwnedFd,
+    pidfd: OwnedFd,
     /// `None` for an adopted process. It was started either by an earlier supervisor, or by this
     /// one before it re-executed itself, in which case its exit status is still available.
     child: Option<Child>,
 }
 
-impl Database {
+impl DatabaseProcess {
     /// Spawns the database in its own session, with its output appended to `log`.
     pub async fn start(program: &Path, launch: &Launch, log: &Path) -> Result<Self, Error> {
         let failed = |doing| at(doing, program);
         let path = log.to_owned();
-        let log = files::off_runtime(move || log::open(&path)).await?;
+        let log = files::run_blocking(move || log::open(&path)).await?;
         // `spawn` returns the same error for a missing binary and a missing directory.
-        let there = tokio::fs::metadata(&launch.working_dir).await;
-        there.map_err(at("enter the working directory", &launch.working_dir))?;
+        let metadata = tokio::fs::metadata(&launch.working_dir).await;
+        metadata.map_err(at("enter the working directory", &launch.working_dir))?;
         let mut command = Command::new(program);
         command
             .args(&launch.arguments)
@@ -56,67 +56,67 @@ impl Database {
             .stdout(log.try_clone().map_err(failed("redirect the output of"))?)
             .stderr(log)
             .kill_on_drop(false);
-        session::own_session(&mut command, launch.limits, launch.owner.as_ref());
+        session::set_new_session(&mut command, launch.limits, launch.owner.as_ref());
         let child = session::spawn(&mut command)
             .await
             .map_err(failed("start"))?;
-        Self::of_child(child).map_err(failed("watch"))
+        Self::from_child(child).map_err(failed("watch"))
     }
 
     /// Wraps a spawned child. Its PID and start time remain readable until it is reaped, even if it
     /// has already exited.
-    fn of_child(child: Child) -> io::Result<Self> {
+    fn from_child(child: Child) -> io::Result<Self> {
         let pid = child.id().ok_or(io::ErrorKind::NotFound)?;
-        let start_ticks = proc::start_ticks_also_when_ended(pid).ok_or(io::ErrorKind::NotFound)?;
-        let mut database = Self::with_handle(Life { pid, start_ticks })?;
+        let start_ticks = proc::start_ticks_including_zombie(pid).ok_or(io::ErrorKind::NotFound)?;
+        let mut database = Self::with_pidfd(ProcessIdentity { pid, start_ticks })?;
         database.child = Some(child);
         Ok(database)
     }
 
     /// Adopts a database that is already running.
-    pub fn watch(life: Life) -> io::Result<Self> {
-        let database = Self::with_handle(life)?;
+    pub fn adopt(identity: ProcessIdentity) -> io::Result<Self> {
+        let database = Self::with_pidfd(identity)?;
         // The PID may have been reused before the pidfd was opened.
-        if life.is_running() {
+        if identity.is_running() {
             Ok(database)
         } else {
             Err(io::ErrorKind::NotFound.into())
         }
     }
 
-    fn with_handle(life: Life) -> io::Result<Self> {
+    fn with_pidfd(identity: ProcessIdentity) -> io::Result<Self> {
         Ok(Self {
-            life,
+            identity,
             stopping: false,
             since: Instant::now(),
-            handle: life.handle()?,
+            pidfd: identity.open_pidfd()?,
             child: None,
         })
     }
 
     /// Waits for the process to exit. Cancel safe.
-    pub async fn ended(&mut self) -> Exit {
+    pub async fn wait(&mut self) -> ProcessExit {
         let status = match &mut self.child {
             Some(child) => child.wait().await.ok(),
             None => {
                 // There is no exit notification for an adopted process, so poll.
-                while self.life.is_running() {
-                    tokio::time::sleep(FOUND_LOOK_INTERVAL).await;
+                while self.identity.is_running() {
+                    tokio::time::sleep(ADOPTED_POLL_INTERVAL).await;
                 }
-                reaped(self.life.pid).await
+                reap(self.identity.pid).await
             }
         };
-        Exit {
-            life: self.life,
+        ProcessExit {
+            life: self.identity,
             code: status.and_then(|status| status.code()),
             signal: status.and_then(|status| status.signal()),
-            lived_ms: u64::try_from(self.lived().as_millis()).unwrap_or(u64::MAX),
+            lived_ms: u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX),
             asked: self.stopping,
         }
     }
 
     /// Returns the time since the process was started or adopted.
-    pub fn lived(&self) -> Duration {
+    pub fn uptime(&self) -> Duration {
         Instant::now() - self.since
     }
 
@@ -134,7 +134,7 @@ impl Database {
     }
 
     fn signal(&self, signal: Signal) -> io::Result<()> {
-        match pidfd_send_signal(&self.handle, signal) {
+        match pidfd_send_signal(&self.pidfd, signal) {
             // The process has already exited, which is what the signal was for.
             Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
             Err(errno) => Err(errno.into()),
@@ -147,12 +147,12 @@ impl Database {
 ///
 /// This polls because a process shows as a zombie before its last thread has exited, and cannot be
 /// reaped until then.
-async fn reaped(pid: u32) -> Option<ExitStatus> {
+async fn reap(pid: u32) -> Option<ExitStatus> {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw)?;
     loop {
         match waitpid(Some(pid), WaitOptions::NOHANG).ok()? {
             Some((_, status)) => return Some(ExitStatus::from_raw(status.as_raw())),
-            None => tokio::time::sleep(ZOMBIE_LOOK_INTERVAL).await,
+            None => tokio::time::sleep(REAP_POLL_INTERVAL).await,
         }
     }
 }

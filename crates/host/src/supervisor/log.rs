@@ -9,7 +9,7 @@ use rustix::fs::{Mode, OFlags};
 
 use crate::files::{Error, at};
 
-const NOWHERE: &str = "/dev/null";
+const DEV_NULL: &str = "/dev/null";
 /// The most that `tail` reads. It holds about a thousand typical lines and fits in one message
 /// between members.
 const TAIL_MAX: u64 = 256 * 1024;
@@ -24,9 +24,9 @@ pub fn open(path: &Path) -> Result<File, Error> {
     let log = OpenOptions::new().create(true).append(true).open(path);
     log.or_else(|error| {
         tracing::error!(%error, path = %path.display(), "failed to open the log file; output is discarded until the next start");
-        OpenOptions::new().write(true).open(NOWHERE)
+        OpenOptions::new().write(true).open(DEV_NULL)
     })
-    .map_err(at("open", NOWHERE.as_ref()))
+    .map_err(at("open", DEV_NULL.as_ref()))
 }
 
 /// Rotates the log if it exceeds `size_max`, and returns whether it did.
@@ -34,14 +34,14 @@ pub fn open(path: &Path) -> Result<File, Error> {
 /// Older logs are renumbered, and the current one is copied to `.1` and truncated, so the database
 /// keeps its file descriptor. A line or two written between the copy and the truncation can be
 /// lost.
-pub fn rotate(path: &Path, size_max: u64, kept: u32) -> Result<bool, Error> {
+pub fn rotate(path: &Path, size_max: u64, files_kept: u32) -> Result<bool, Error> {
     let Ok(metadata) = fs::metadata(path) else {
         return Ok(false);
     };
     if metadata.len() <= size_max {
         return Ok(false);
     }
-    let older = kept.saturating_sub(1);
+    let older = files_kept.saturating_sub(1);
     for number in (1..older).rev() {
         let from = numbered(path, number);
         if from.exists() {
@@ -69,7 +69,7 @@ pub fn rotate(path: &Path, size_max: u64, kept: u32) -> Result<bool, Error> {
 ///
 /// Symbolic links are not followed. The database's user can write to this directory, and could
 /// otherwise expose a file that only the daemon may read.
-pub fn tail(path: &Path, most: usize) -> io::Result<Vec<String>> {
+pub fn tail(path: &Path, max_lines: usize) -> io::Result<Vec<String>> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let mut file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
     let begin = file.metadata()?.len().saturating_sub(TAIL_MAX);
@@ -79,7 +79,7 @@ pub fn tail(path: &Path, most: usize) -> io::Result<Vec<String>> {
     let text = String::from_utf8_lossy(&bytes);
     // Skip the first line if the read started in the middle of it.
     let lines: Vec<&str> = text.lines().skip(usize::from(begin > 0)).collect();
-    let last = lines.iter().skip(lines.len().saturating_sub(most));
+    let last = lines.iter().skip(lines.len().saturating_sub(max_lines));
     Ok(last.map(|line| (*line).to_owned()).collect())
 }
 
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tail_has_whole_lines_and_follows_no_link() {
+    fn tail_returns_whole_lines_and_rejects_symlinks() {
         let directory = tempfile::tempdir().unwrap();
         let (path, link) = (directory.path().join("log"), directory.path().join("link"));
         let long = "x".repeat(TAIL_MAX as usize);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grown_log_is_emptied_under_its_writer_and_the_oldest_falls_off() {
+    fn rotation_truncates_in_place_and_drops_the_oldest() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("database.log");
         let mut writer = open(&path).unwrap();

@@ -26,20 +26,20 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-pub use keeper::Read;
+pub use keeper::SettingsLoader;
 pub(crate) use log::open as open_log;
-pub(crate) use note::Note;
+pub(crate) use note::SupervisorState;
 pub use note::write_allowed;
 pub use settings::Settings;
 pub(crate) use socket::call;
 use tokio::signal::unix::{SignalKind, signal};
 #[cfg(feature = "testing")]
-pub use wire::Desired;
-pub use wire::{Configured, Outcome, Reply, Request, Status};
+pub use wire::DesiredState;
+pub use wire::{ConfigComparison, Outcome, Reply, Request, Status};
 
 use super::files::{self, at};
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -54,7 +54,7 @@ pub enum Error {
 /// Stopping the supervisor must not stop the database, so the database keeps running and the next
 /// supervisor adopts it. The exception is `settings.foreground`, in which a signal stops both.
 /// `load_settings` reloads the configuration for each planned start.
-pub async fn run(settings: Settings, read: Read) -> Result<(), Error> {
+pub async fn run(settings: Settings, load_settings: SettingsLoader) -> Result<(), Error> {
     // This fails if a service manager or shell already made this process a group leader, which is
     // good enough.
     let _ = rustix::process::setsid();
@@ -66,7 +66,7 @@ pub async fn run(settings: Settings, read: Read) -> Result<(), Error> {
     let _hangup = signals(SignalKind::hangup())?;
     let mut terminate = signals(SignalKind::terminate())?;
     let mut interrupt = signals(SignalKind::interrupt())?;
-    let told = async {
+    let shutdown = async {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
@@ -76,29 +76,29 @@ pub async fn run(settings: Settings, read: Read) -> Result<(), Error> {
     let lock = lock(&directory)?;
     let (commands, inbox) = tokio::sync::mpsc::channel(16);
     let server = tokio::spawn(socket::serve(settings.data_dir.clone(), commands));
-    let keeper = keeper::Keeper::begin(settings, read)
+    let event_loop = keeper::SupervisorLoop::resume(settings, load_settings)
         .await
         .map_err(Error::Io)?;
-    let kept = async {
+    let supervise = async {
         if foreground {
-            keeper.run(inbox, told).await
+            event_loop.run(inbox, shutdown).await
         } else {
             tokio::select! {
-                newer = keeper.run(inbox, pending()) => newer,
-                () = told => None,
+                new_binary = event_loop.run(inbox, pending()) => new_binary,
+                () = shutdown => None,
             }
         }
     };
-    let newer = tokio::select! {
-        newer = kept => newer,
-        () = removed(&lock, &directory) => {
+    let new_binary = tokio::select! {
+        new_binary = supervise => new_binary,
+        () = wait_until_removed(&lock, &directory) => {
             tracing::warn!("the data directory was removed; this host has rejoined or left the cluster");
             None
         }
     };
-    if let Some(program) = newer {
+    if let Some(program) = new_binary {
         tracing::info!("re-executing the supervisor with the newly installed aegis-updates binary");
-        let error = renewal::go_on_as(&program);
+        let error = renewal::exec(&program);
         // The daemon will spawn a new supervisor.
         tracing::error!(%error, program = %program.display(), "failed to re-execute the supervisor");
     }
@@ -109,11 +109,11 @@ pub async fn run(settings: Settings, read: Read) -> Result<(), Error> {
 
 /// Completes when the locked directory has been removed or replaced. A replacement could get its
 /// own supervisor, and two supervisors would start two databases.
-async fn removed(lock: &File, directory: &Path) {
+async fn wait_until_removed(lock: &File, directory: &Path) {
     let inode = |metadata: std::io::Result<Metadata>| metadata.ok().map(|it| it.ino());
     let ours = inode(lock.metadata());
     while inode(tokio::fs::metadata(directory).await) == ours {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(DIRECTORY_CHECK_INTERVAL).await;
     }
 }
 

@@ -13,13 +13,13 @@ use aegis_updates_core::base::ids::PlanId;
 use serde::{Deserialize, Serialize};
 
 use super::settings::Settings;
-use super::wire::Desired;
-use crate::binary::Known;
+use super::wire::DesiredState;
+use crate::binary::KnownDigest;
 use crate::files::{Error, at};
 use crate::json_file;
 use crate::json_file::{read, write};
 use crate::process::launch::Launch;
-use crate::process::{Life, proc};
+use crate::process::{ProcessIdentity, proc};
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// Enough to recognize processes that the last few databases left running.
@@ -29,26 +29,26 @@ const LAUNCHES_MAX: usize = 4;
 
 /// The supervisor's persistent state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Note {
-    pub database: Option<Life>,
+pub struct SupervisorState {
+    pub database: Option<ProcessIdentity>,
     /// The last process that a supervisor started. If `database` differs, it was adopted.
-    pub started: Option<Life>,
-    pub desired: Desired,
+    pub started: Option<ProcessIdentity>,
+    pub desired: DesiredState,
     /// The session IDs of the last few databases. A leftover process in one of them is not reported
     /// as a foreign database.
     pub sessions: Vec<u32>,
     /// How recent binaries were started, oldest first.
-    launches: Vec<Launched>,
+    launches: Vec<LaunchRecord>,
     /// The digest of the installed file at the last start. After a reboot, it saves hashing the
     /// file again while the database is down.
     #[serde(default)]
-    pub installed: Option<Known>,
+    pub installed: Option<KnownDigest>,
     /// The kernel's boot ID when this state was written.
     boot: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Launched {
+struct LaunchRecord {
     /// `None` for a database that was found running.
     digest: Option<Digest>,
     launch: Launch,
@@ -58,60 +58,60 @@ struct Launched {
     replaced: Option<(PlanId, Launch)>,
 }
 
-impl Note {
+impl SupervisorState {
     /// Loads the previous supervisor's state, and finds the running database even if the state does
     /// not list it. Blocking.
     ///
     /// After a reboot the recorded processes and the desired state are discarded, so the database
     /// is started. Fails if it cannot determine whether a database is running.
-    pub fn recall(settings: &Settings) -> Result<Self, Error> {
+    pub fn load(settings: &Settings) -> Result<Self, Error> {
         let boot = boot_id()?;
-        let left = match read::<Self>(&Self::path(&settings.data_dir)) {
+        let stored = match read::<Self>(&Self::path(&settings.data_dir)) {
             Err(error) if !json_file::is_too_new(&error) => {
                 tracing::warn!(%error, source = %error.source, "ignoring the damaged supervisor state");
                 None
             }
-            left => left?,
+            stored => stored?,
         };
-        let mut note = match left {
-            Some(left) if left.boot == boot => left,
-            left => Self {
+        let mut state = match stored {
+            Some(stored) if stored.boot == boot => stored,
+            stored => Self {
                 database: None,
                 started: None,
-                desired: Desired::Up,
+                desired: DesiredState::Up,
                 sessions: Vec::new(),
-                installed: left.as_ref().and_then(|left| left.installed),
-                launches: left.map(|left| left.launches).unwrap_or_default(),
+                installed: stored.as_ref().and_then(|stored| stored.installed),
+                launches: stored.map(|stored| stored.launches).unwrap_or_default(),
                 boot,
             },
         };
-        if !note.database.is_some_and(Life::is_running) {
-            note.database =
-                find(settings).map_err(at("list the processes in", Path::new("/proc")))?;
+        if !state.database.is_some_and(ProcessIdentity::is_running) {
+            state.database = find_unrecorded_database(settings)
+                .map_err(at("list the processes in", Path::new("/proc")))?;
         }
-        Ok(note)
+        Ok(state)
     }
 
-    pub fn set_database(&mut self, life: Option<Life>) {
-        if let Some(life) = life {
-            self.sessions.retain(|session| *session != life.pid);
-            self.sessions.push(life.pid);
+    pub fn set_database(&mut self, identity: Option<ProcessIdentity>) {
+        if let Some(identity) = identity {
+            self.sessions.retain(|session| *session != identity.pid);
+            self.sessions.push(identity.pid);
             let surplus = self.sessions.len().saturating_sub(SESSIONS_MAX);
             self.sessions.drain(..surplus);
         }
-        self.database = life;
+        self.database = identity;
     }
 
     /// Returns the settings that this binary last ran with, or else those of the adopted database.
     /// If `plan` restarted the binary, returns the settings from before that plan.
     pub fn launch_of(&self, digest: &Digest, plan: Option<PlanId>) -> Option<&Launch> {
-        let launched = self.launched_as(digest)?;
+        let launched = self.find_record(digest)?;
         let replaced = launched.replaced.as_ref();
         let replaced = replaced.filter(|(by, _)| Some(*by) == plan);
         Some(replaced.map_or(&launched.launch, |(_, launch)| launch))
     }
 
-    fn launched_as(&self, digest: &Digest) -> Option<&Launched> {
+    fn find_record(&self, digest: &Digest) -> Option<&LaunchRecord> {
         let of = |wanted: Option<&Digest>| {
             let mut newest_first = self.launches.iter().rev();
             newest_first.find(|launched| launched.digest.as_ref() == wanted)
@@ -125,8 +125,8 @@ impl Note {
 
     /// Records a start. `plan` is set if a plan started the binary with the current configuration,
     /// and is `None` after a crash or for a rollback.
-    pub fn launched(&mut self, digest: Option<Digest>, launch: Launch, plan: Option<PlanId>) {
-        let known = digest.and_then(|digest| self.launched_as(&digest));
+    pub fn record_launch(&mut self, digest: Option<Digest>, launch: Launch, plan: Option<PlanId>) {
+        let known = digest.and_then(|digest| self.find_record(&digest));
         let replaced = known.and_then(|known| match (plan, &known.replaced) {
             (None, replaced) => replaced.clone(),
             // The same plan is retrying, so keep the settings from before its first attempt.
@@ -134,7 +134,7 @@ impl Note {
             (Some(plan), _) => Some((plan, known.launch.clone())),
         });
         self.launches.retain(|launched| launched.digest != digest);
-        self.launches.push(Launched {
+        self.launches.push(LaunchRecord {
             digest,
             launch,
             replaced,
@@ -154,14 +154,14 @@ impl Note {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Allowed {
+struct Allowlist {
     digests: Vec<Digest>,
 }
 
 /// Writes the allowlist: the binaries that the supervisor may start without a request from the
 /// daemon, in order of preference. Blocking.
 pub fn write_allowed(data_dir: &Path, digests: &[Digest]) -> Result<(), Error> {
-    let allowed = Allowed {
+    let allowed = Allowlist {
         digests: digests.to_vec(),
     };
     write(&allowed_path(data_dir), &allowed)
@@ -170,7 +170,7 @@ pub fn write_allowed(data_dir: &Path, digests: &[Digest]) -> Result<(), Error> {
 /// Reads the allowlist. Returns `None` if no daemon has written one, in which case any installed
 /// binary may run. Blocking.
 pub fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
-    let allowed: Option<Allowed> = read(&allowed_path(data_dir))?;
+    let allowed: Option<Allowlist> = read(&allowed_path(data_dir))?;
     Ok(allowed.map(|allowed| allowed.digests))
 }
 
@@ -179,8 +179,8 @@ pub fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
 /// It must run the installed binary or a backup, and either have the configured arguments or listen
 /// on the configured port. Either is enough, because the configuration may have changed since the
 /// process started.
-fn find(settings: &Settings) -> io::Result<Option<Life>> {
-    let installed = settings.install().may_run_as();
+fn find_unrecorded_database(settings: &Settings) -> io::Result<Option<ProcessIdentity>> {
+    let installed = settings.install().executable_paths();
     let ours = |pid: &u32| {
         let path = proc::executable_path(*pid);
         path.is_some_and(|path| {
@@ -188,12 +188,12 @@ fn find(settings: &Settings) -> io::Result<Option<Life>> {
         })
     };
     let running: Vec<u32> = proc::processes()?.into_iter().filter(ours).collect();
-    let same_words = |pid: &&u32| {
+    let same_arguments = |pid: &&u32| {
         let words = proc::command_line(**pid);
         words.is_some_and(|words| words.get(1..) == Some(settings.arguments.as_slice()))
     };
     let listens = |port| proc::listening(port).ok()?.pid;
-    let found = match running.iter().find(same_words) {
+    let found = match running.iter().find(same_arguments) {
         Some(pid) => Some(*pid),
         None if running.is_empty() => None,
         None => settings
@@ -201,7 +201,7 @@ fn find(settings: &Settings) -> io::Result<Option<Life>> {
             .and_then(listens)
             .filter(|pid| running.contains(pid)),
     };
-    Ok(found.and_then(Life::of))
+    Ok(found.and_then(ProcessIdentity::from_pid))
 }
 
 fn allowed_path(data_dir: &Path) -> PathBuf {
@@ -226,30 +226,34 @@ mod tests {
     }
 
     #[test]
-    fn a_wish_outlives_the_supervisor_but_no_reboot_and_no_damage() {
+    fn desired_state_resets_after_reboot_or_corruption() {
         let directory = tempfile::tempdir().unwrap();
-        let (settings, path) = (settings(directory.path()), Note::path(directory.path()));
-        let mut note = Note::recall(&settings).unwrap();
-        let new = (None, Desired::Up, 0);
-        let told = |note: &Note| (note.database, note.desired, note.sessions.len());
-        assert_eq!(told(&note), new);
-        note.desired = Desired::Down;
-        note.set_database(Life::of(std::process::id()));
-        note.write(&path).unwrap();
-        assert_eq!(Note::recall(&settings).unwrap(), note);
-        note.boot = "an earlier boot".to_owned();
-        note.write(&path).unwrap();
-        assert_eq!(told(&Note::recall(&settings).unwrap()), new);
+        let (settings, path) = (
+            settings(directory.path()),
+            SupervisorState::path(directory.path()),
+        );
+        let mut state = SupervisorState::load(&settings).unwrap();
+        let new = (None, DesiredState::Up, 0);
+        let summary =
+            |state: &SupervisorState| (state.database, state.desired, state.sessions.len());
+        assert_eq!(summary(&state), new);
+        state.desired = DesiredState::Down;
+        state.set_database(ProcessIdentity::from_pid(std::process::id()));
+        state.write(&path).unwrap();
+        assert_eq!(SupervisorState::load(&settings).unwrap(), state);
+        state.boot = "an earlier boot".to_owned();
+        state.write(&path).unwrap();
+        assert_eq!(summary(&SupervisorState::load(&settings).unwrap()), new);
         std::fs::write(&path, b"{").unwrap();
-        assert_eq!(told(&Note::recall(&settings).unwrap()), new);
+        assert_eq!(summary(&SupervisorState::load(&settings).unwrap()), new);
     }
 
     /// A restart plan applies the current configuration to the same binary, so its rollback has to
     /// restore the earlier settings.
     #[test]
-    fn what_a_plan_started_goes_back_to_the_settings_from_before_it() {
+    fn rollback_uses_the_settings_from_before_the_plan() {
         let directory = tempfile::tempdir().unwrap();
-        let mut note = Note::recall(&settings(directory.path())).unwrap();
+        let mut state = SupervisorState::load(&settings(directory.path())).unwrap();
         let launch = |argument: &str| Launch {
             arguments: vec![argument.to_owned()],
             environment: BTreeMap::new(),
@@ -258,21 +262,21 @@ mod tests {
             limits: ResourceLimits::default(),
         };
         let (digest, plan) = (Digest::of(b"release"), Some(PlanId(7)));
-        let ran = |note: &Note, plan| note.launch_of(&digest, plan).cloned();
-        note.launched(None, launch("found"), None);
-        note.launched(Some(digest), launch("new"), plan);
+        let ran = |state: &SupervisorState, plan| state.launch_of(&digest, plan).cloned();
+        state.record_launch(None, launch("found"), None);
+        state.record_launch(Some(digest), launch("new"), plan);
         // The database crashes, the supervisor restarts it, and the plan retries.
-        note.launched(Some(digest), launch("new"), None);
-        note.launched(Some(digest), launch("new"), plan);
-        assert_eq!(ran(&note, None), Some(launch("new")));
-        assert_eq!(ran(&note, plan), Some(launch("found")));
-        note.launched(Some(digest), launch("newer"), Some(PlanId(8)));
-        assert_eq!(ran(&note, Some(PlanId(8))), Some(launch("new")));
-        assert_eq!(ran(&note, plan), Some(launch("newer")));
+        state.record_launch(Some(digest), launch("new"), None);
+        state.record_launch(Some(digest), launch("new"), plan);
+        assert_eq!(ran(&state, None), Some(launch("new")));
+        assert_eq!(ran(&state, plan), Some(launch("found")));
+        state.record_launch(Some(digest), launch("newer"), Some(PlanId(8)));
+        assert_eq!(ran(&state, Some(PlanId(8))), Some(launch("new")));
+        assert_eq!(ran(&state, plan), Some(launch("newer")));
     }
 
     #[test]
-    fn no_list_allows_everything_and_a_damaged_one_is_an_error() {
+    fn allowlist_may_be_missing_but_not_corrupt() {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(allowed(directory.path()).unwrap(), None);
         let digest = Digest::of(b"release");

@@ -9,36 +9,36 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::note::Note;
+use super::note::SupervisorState;
 use crate::files;
 
 /// How long a caller waits for a write. This covers a sync on a busy disk, but keeps a hung disk
 /// from blocking a stop or a start.
-const PATIENCE: Duration = Duration::from_secs(2);
-const RETRY: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A handle to the task that writes the state file.
-pub struct Notebook {
+pub struct StateFile {
     /// The latest state, with a sequence number that lets a caller wait for its write attempt.
-    newest: watch::Sender<(u64, Note)>,
-    tried: watch::Receiver<u64>,
+    newest: watch::Sender<(u64, SupervisorState)>,
+    attempted: watch::Receiver<u64>,
 }
 
-impl Notebook {
+impl StateFile {
     /// Spawns the writer task, which begins by writing `state`.
-    pub fn open(data_dir: &Path, note: Note) -> Self {
-        let (newest, todo) = watch::channel((0, note));
-        let (done, tried) = watch::channel(0);
-        tokio::spawn(keep(Note::path(data_dir), todo, done));
-        Self { newest, tried }
+    pub fn open(data_dir: &Path, state: SupervisorState) -> Self {
+        let (newest, pending) = watch::channel((0, state));
+        let (done, attempted) = watch::channel(0);
+        tokio::spawn(write_loop(SupervisorState::path(data_dir), pending, done));
+        Self { newest, attempted }
     }
 
     /// Writes the state. It is on disk when this returns, unless the disk is full or slow.
-    pub async fn write(&mut self, note: Note) {
+    pub async fn write(&mut self, state: SupervisorState) {
         let number = self.newest.borrow().0 + 1;
-        self.newest.send_replace((number, note));
-        let tried = self.tried.wait_for(|tried| *tried >= number);
-        if timeout(PATIENCE, tried).await.is_err() {
+        self.newest.send_replace((number, state));
+        let attempted = self.attempted.wait_for(|attempted| *attempted >= number);
+        if timeout(WRITE_TIMEOUT, attempted).await.is_err() {
             tracing::warn!(
                 "writing the supervisor state is slow; continuing without waiting for it"
             );
@@ -48,13 +48,17 @@ impl Notebook {
 
 /// Writes the latest state whenever it changes. Writes are sequential, so a hung write never
 /// overlaps with the next one.
-async fn keep(path: PathBuf, mut todo: watch::Receiver<(u64, Note)>, tried: watch::Sender<u64>) {
+async fn write_loop(
+    path: PathBuf,
+    mut pending: watch::Receiver<(u64, SupervisorState)>,
+    attempted: watch::Sender<u64>,
+) {
     let mut failed = false;
     loop {
-        let (number, note) = todo.borrow_and_update().clone();
+        let (number, state) = pending.borrow_and_update().clone();
         let to = path.clone();
-        let written = files::off_runtime(move || note.write(&to)).await;
-        tried.send_replace(number);
+        let written = files::run_blocking(move || state.write(&to)).await;
+        attempted.send_replace(number);
         match &written {
             Err(error) if !failed => tracing::error!(
                 %error,
@@ -66,9 +70,11 @@ async fn keep(path: PathBuf, mut todo: watch::Receiver<(u64, Note)>, tried: watc
         }
         failed = written.is_err();
         let next = if failed {
-            timeout(RETRY, todo.changed()).await.unwrap_or(Ok(()))
+            timeout(RETRY_INTERVAL, pending.changed())
+                .await
+                .unwrap_or(Ok(()))
         } else {
-            todo.changed().await
+            pending.changed().await
         };
         if next.is_err() {
             return;

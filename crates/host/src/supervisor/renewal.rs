@@ -12,18 +12,18 @@ use std::{fs, io};
 
 /// Returns the path that this process was started from, if a different file is now installed there.
 /// Blocking.
-pub fn installed_since() -> Option<PathBuf> {
+pub fn replaced_executable() -> Option<PathBuf> {
     let program = PathBuf::from(std::env::args_os().next()?);
     let file = |path: &Path| {
         let metadata = fs::metadata(path).ok()?;
         Some((metadata.dev(), metadata.ino()))
     };
-    let (runs, lies) = (file(Path::new("/proc/self/exe"))?, file(&program)?);
-    (program.is_absolute() && runs != lies).then_some(program)
+    let (running, installed) = (file(Path::new("/proc/self/exe"))?, file(&program)?);
+    (program.is_absolute() && running != installed).then_some(program)
 }
 
 /// Replaces this process with `program`, keeping the arguments. Returns only on failure.
-pub fn go_on_as(program: &Path) -> io::Error {
+pub fn exec(program: &Path) -> io::Error {
     let arguments = std::env::args_os().skip(1);
     Command::new(program).args(arguments).exec()
 }

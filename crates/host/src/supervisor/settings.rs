@@ -90,9 +90,9 @@ impl Settings {
     }
 
     /// Returns the path at which the previous binary with this digest is stored.
-    pub fn kept(&self, program: &Digest) -> PathBuf {
+    pub fn backup_path(&self, program: &Digest) -> PathBuf {
         let (install, name) = (self.install(), program.to_string());
-        match install.releases() {
+        match install.releases_dir() {
             Some(releases) => install.program_of(&releases.join(name)),
             None => self.backups.join(name),
         }

@@ -19,7 +19,7 @@ const LINE_MAX: u64 = 64 * 1024;
 /// How often to check that the socket file still exists. A daemon that finds no socket spawns a
 /// second supervisor, which exits because of the lock. The socket must be back before the daemon
 /// stops waiting for it.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request and the channel for its reply.
 pub type Command = (Request, oneshot::Sender<Reply>);
@@ -36,7 +36,7 @@ pub async fn serve(data_dir: PathBuf, commands: mpsc::Sender<Command>) {
     let mut failed = false;
     loop {
         let at = path.clone();
-        let listening = files::off_runtime(move || listen(&at)).await;
+        let listening = files::run_blocking(move || listen(&at)).await;
         match listening.and_then(|(socket, inode)| Ok((UnixListener::from_std(socket)?, inode))) {
             Ok((listener, inode)) => {
                 failed = false;
@@ -49,7 +49,7 @@ pub async fn serve(data_dir: PathBuf, commands: mpsc::Sender<Command>) {
             Err(_) => {}
         }
         failed = true;
-        sleep(LOOK_INTERVAL).await;
+        sleep(SOCKET_CHECK_INTERVAL).await;
     }
 }
 
@@ -73,8 +73,8 @@ async fn accept(
     path: &Path,
     inode: u64,
 ) {
-    let mut look = interval(LOOK_INTERVAL);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut check_timer = interval(SOCKET_CHECK_INTERVAL);
+    check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
@@ -82,7 +82,7 @@ async fn accept(
                     let commands = commands.clone();
                     tokio::spawn(async move {
                         // The daemon can be killed at any time, and will then repeat its request.
-                        let _ = converse(stream, &commands).await;
+                        let _ = serve_connection(stream, &commands).await;
                     });
                 }
                 Err(error) => {
@@ -90,7 +90,7 @@ async fn accept(
                     sleep(Duration::from_millis(100)).await;
                 }
             },
-            _ = look.tick() => {
+            _ = check_timer.tick() => {
                 let found = tokio::fs::metadata(path).await;
                 if found.map(|found| found.ino()).ok() != Some(inode) {
                     return;
@@ -100,7 +100,7 @@ async fn accept(
     }
 }
 
-async fn converse(stream: UnixStream, commands: &mpsc::Sender<Command>) -> io::Result<()> {
+async fn serve_connection(stream: UnixStream, commands: &mpsc::Sender<Command>) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
     loop {
@@ -109,7 +109,7 @@ async fn converse(stream: UnixStream, commands: &mpsc::Sender<Command>) -> io::R
             return Ok(());
         }
         let request: Request = serde_json::from_str(&line)?;
-        let Some(reply) = ask(commands, request).await else {
+        let Some(reply) = dispatch(commands, request).await else {
             return Ok(());
         };
         let mut line = serde_json::to_vec(&reply)?;
@@ -120,9 +120,9 @@ async fn converse(stream: UnixStream, commands: &mpsc::Sender<Command>) -> io::R
 
 /// Passes a request to the event loop and waits for the reply. Returns `None` if the loop has
 /// ended.
-pub async fn ask(commands: &mpsc::Sender<Command>, request: Request) -> Option<Reply> {
-    let (answer, reply) = oneshot::channel();
-    commands.send((request, answer)).await.ok()?;
+pub async fn dispatch(commands: &mpsc::Sender<Command>, request: Request) -> Option<Reply> {
+    let (response, reply) = oneshot::channel();
+    commands.send((request, response)).await.ok()?;
     reply.await.ok()
 }
 
@@ -133,14 +133,14 @@ pub async fn call(data_dir: &Path, request: &Request, limit: Duration) -> io::Re
         let mut line = serde_json::to_vec(request)?;
         line.push(b'\n');
         stream.write_all(&line).await?;
-        let mut answer = String::new();
+        let mut response = String::new();
         BufReader::new(stream.take(LINE_MAX))
-            .read_line(&mut answer)
+            .read_line(&mut response)
             .await?;
-        if answer.is_empty() {
+        if response.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(serde_json::from_str(&answer)?)
+        Ok(serde_json::from_str(&response)?)
     };
     match tokio::time::timeout(limit, exchange).await {
         Ok(reply) => reply,

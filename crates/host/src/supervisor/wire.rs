@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::host_machine::With;
+use aegis_updates_core::host_machine::LaunchConfig;
 use serde::{Deserialize, Serialize};
 
-use crate::binary::Known;
-use crate::process::Life;
+use crate::binary::KnownDigest;
+use crate::process::ProcessIdentity;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "verb", rename_all = "snake_case")]
@@ -29,11 +29,11 @@ pub enum Request {
     /// `expected`.
     Start {
         expected: Digest,
-        with: With,
+        with: LaunchConfig,
         /// The digest that the daemon has already computed for the installed file. Hashing a large
         /// file again on a slow disk would take minutes.
         #[serde(default)]
-        installed: Option<Known>,
+        installed: Option<KnownDigest>,
     },
 }
 
@@ -69,7 +69,7 @@ pub enum Outcome {
 /// Whether the supervisor should keep the database running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Desired {
+pub enum DesiredState {
     Up,
     Down,
 }
@@ -77,13 +77,13 @@ pub enum Desired {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub supervisor_pid: u32,
-    pub desired: Desired,
-    pub database: Option<Life>,
+    pub desired: DesiredState,
+    pub database: Option<ProcessIdentity>,
     /// Whether the running process has been sent SIGTERM.
     pub stopping: bool,
     /// The number of automatic restarts since this supervisor started.
     pub restarts: u64,
-    pub last_exit: Option<Exit>,
+    pub last_exit: Option<ProcessExit>,
     /// Set after five failures in five minutes. The supervisor keeps restarting the database.
     pub crash_loop: bool,
     /// Why the database is down although it should be up, or why it runs a binary other than the
@@ -94,14 +94,14 @@ pub struct Status {
     pub is_ours: bool,
     /// `None` until the first comparison.
     #[serde(default)]
-    pub configured: Option<Configured>,
+    pub configured: Option<ConfigComparison>,
 }
 
 /// How the configuration compares with the running process, and so what the next planned start
 /// would change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
-pub enum Configured {
+pub enum ConfigComparison {
     /// The process matches the configuration.
     AsItRuns,
     /// The process differs from the configuration.
@@ -112,9 +112,9 @@ pub enum Configured {
 
 /// How a database process exited.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Exit {
+pub struct ProcessExit {
     /// The process that exited.
-    pub life: Life,
+    pub life: ProcessIdentity,
     /// `code` and `signal` are both `None` for a process adopted from another parent, because only
     /// the parent can read the exit status.
     pub code: Option<i32>,

@@ -15,14 +15,14 @@ use flate2::write::GzEncoder;
 use semver::Version;
 use tempfile::NamedTempFile;
 
-use super::make::{Made, Workshop, newest};
+use super::make::{CommandResult, LocalRepository, newest};
 use crate::binary::archive;
 
-impl Workshop {
+impl LocalRepository {
     /// Returns the relative paths of a version's files, one for each platform.
-    async fn files_of(&self, version: &Version) -> Made<Vec<PathBuf>> {
+    async fn version_files(&self, version: &Version) -> CommandResult<Vec<PathBuf>> {
         let (repository, _) = self.load().await?;
-        let files = self.named(&repository, version)?.into_iter();
+        let files = self.targets_of(&repository, version)?.into_iter();
         let files = files.map(|(name, target)| {
             let digest = hex::encode(&target.hashes.sha256);
             Path::new("targets").join(format!("{digest}.{}", name.resolved()))
@@ -32,10 +32,10 @@ impl Workshop {
 }
 
 /// Returns the newest metadata in an offline copy, by file name.
-pub fn metadata(copy: &Path) -> Made<BTreeMap<String, String>> {
+pub fn metadata(copy: &Path) -> CommandResult<BTreeMap<String, String>> {
     let shown = copy.display();
     if copy.join("metadata").is_dir() {
-        return Workshop::new(copy.to_owned()).newest();
+        return LocalRepository::new(copy.to_owned()).newest_metadata();
     }
     if copy.is_dir() {
         return Err(format!(
@@ -44,8 +44,8 @@ pub fn metadata(copy: &Path) -> Made<BTreeMap<String, String>> {
     }
     let file = File::open(copy).map_err(|error| format!("{shown}: {error}"))?;
     let mut files = BTreeMap::new();
-    let read = archive::each_file(&file, |name, bytes| {
-        if let Some(name) = of_metadata(name) {
+    let read = archive::for_each_file(&file, |name, bytes| {
+        if let Some(name) = metadata_file_name(name) {
             files.insert(name, text(bytes)?);
         }
         Ok(None::<()>)
@@ -65,67 +65,71 @@ pub fn metadata(copy: &Path) -> Made<BTreeMap<String, String>> {
 
 /// Returns the digests of the release files in an offline copy. They are taken from the file names
 /// and are not verified.
-pub fn files(copy: &Path) -> Made<BTreeSet<Digest>> {
+pub fn files(copy: &Path) -> CommandResult<BTreeSet<Digest>> {
     let mut found = BTreeSet::new();
-    let mut note = |path: &Path| {
+    let mut collect_digest = |path: &Path| {
         let name = path.file_name().and_then(OsStr::to_str);
         found.extend(name.and_then(|name| name.split('.').next()?.parse::<Digest>().ok()));
     };
-    let unread = |error: &dyn Display| format!("{}: {error}", copy.display());
+    let read_error = |error: &dyn Display| format!("{}: {error}", copy.display());
     if copy.is_dir() {
         let entries = std::fs::read_dir(copy.join("targets"))
             .into_iter()
             .flatten();
-        entries.flatten().for_each(|entry| note(&entry.path()));
+        entries
+            .flatten()
+            .for_each(|entry| collect_digest(&entry.path()));
     } else {
-        let file = File::open(copy).map_err(|error| unread(&error))?;
-        let read = archive::each_file(&file, |name, _| {
-            note(name);
+        let file = File::open(copy).map_err(|error| read_error(&error))?;
+        let read = archive::for_each_file(&file, |name, _| {
+            collect_digest(name);
             Ok(None::<()>)
         });
-        read.map_err(|error| unread(&error))?;
+        read.map_err(|error| read_error(&error))?;
     }
     Ok(found)
 }
 
 /// Writes a repository's newest metadata and the files of one version to the archive `out`,
 /// atomically.
-pub async fn pack(repository: &Path, version: &Version, out: &Path) -> Made<()> {
+pub async fn pack(repository: &Path, version: &Version, out: &Path) -> CommandResult<()> {
     if out.exists() {
         return Err(format!(
             "{} already exists; choose another file name",
             out.display()
         ));
     }
-    let workshop = Workshop::new(repository.to_owned());
-    let targets = workshop.files_of(version).await?;
-    let metadata = workshop.newest()?.into_keys();
+    let editor = LocalRepository::new(repository.to_owned());
+    let targets = editor.version_files(version).await?;
+    let metadata = editor.newest_metadata()?.into_keys();
     let metadata = metadata.map(|name| Path::new("metadata").join(name));
-    let unwritten = |error: io::Error| format!("{}: {error}", out.display());
-    let beside = std::path::absolute(out)
-        .map_err(unwritten)?
+    let write_error = |error: io::Error| format!("{}: {error}", out.display());
+    let out_dir = std::path::absolute(out)
+        .map_err(write_error)?
         .with_file_name("");
-    let aside = NamedTempFile::new_in(beside).map_err(unwritten)?;
-    let mut packed = tar::Builder::new(GzEncoder::new(&aside, Compression::fast()));
+    let temp_file = NamedTempFile::new_in(out_dir).map_err(write_error)?;
+    let mut packed = tar::Builder::new(GzEncoder::new(&temp_file, Compression::fast()));
     for name in metadata.chain(targets) {
         let path = repository.join(&name);
         let added = packed.append_path_with_name(&path, &name);
         added
             .map_err(|error| format!("failed to add {} to the archive: {error}", path.display()))?;
     }
-    let ended = packed.into_inner().and_then(GzEncoder::finish);
-    ended
+    let finished = packed.into_inner().and_then(GzEncoder::finish);
+    finished
         .and_then(|file| file.as_file().sync_all())
-        .map_err(unwritten)?;
-    let named = aside.persist_noclobber(out);
-    named.map(drop).map_err(|error| unwritten(error.error))
+        .map_err(write_error)?;
+    let persisted = temp_file.persist_noclobber(out);
+    persisted
+        .map(drop)
+        .map_err(|error| write_error(error.error))
 }
 
 /// Returns the file name if `path` is a JSON file in a `metadata` directory.
-fn of_metadata(path: &Path) -> Option<String> {
-    let lies_there = path.parent()?.file_name() == Some(OsStr::new("metadata"));
+fn metadata_file_name(path: &Path) -> Option<String> {
+    let is_in_metadata_dir = path.parent()?.file_name() == Some(OsStr::new("metadata"));
     let name = path.file_name()?.to_str()?;
-    (lies_there && name.ends_with(".json")).then(|| name.to_owned())
+    (is_in_metadata_dir && name.ends_with(".json")).then(|| name.to_owned())
 }
 
 /// Reads one metadata file. Fails if it alone exceeds the cluster's limit for all metadata.
@@ -149,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_says_what_the_directory_in_it_says() {
+    fn archive_and_directory_yield_the_same_metadata() {
         let directory = tempfile::tempdir().unwrap();
         let repository = directory.path().join("releases");
         let files = [

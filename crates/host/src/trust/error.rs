@@ -1,7 +1,7 @@
 //! Errors from verifying a release repository or a release, with their stable codes.
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::releases::builders::Doubt;
+use aegis_updates_core::releases::builders::AttestationError;
 use semver::Version;
 use tough::schema::RoleType;
 
@@ -12,7 +12,7 @@ use crate::files as disk;
 pub enum Error {
     /// An I/O error in the host's trust store.
     #[error(transparent)]
-    Kept(disk::Error),
+    Io(disk::Error),
     #[error(
         "this host requires signed releases, but the cluster no longer trusts any repository; run \
          `aegis-updates release trust ROOT --at URL`"
@@ -22,9 +22,9 @@ pub enum Error {
         "the release repository {url} does not match the one in this host's join token; if the cluster's \
          repository is correct, rejoin this host with a new token"
     )]
-    OtherRoot { url: String },
+    RootMismatch { url: String },
     #[error("this host cannot read the release repository: {0}")]
-    Unread(String),
+    Unreadable(String),
     #[error("failed to verify the release repository {url}: {why}")]
     Untrusted {
         url: String,
@@ -46,13 +46,13 @@ pub enum Error {
     #[error("{digest} is not a signed release in {url}")]
     Unsigned { digest: Digest, url: String },
     #[error("the release is signed as version {signed}, but {asked} was requested")]
-    OtherVersion { signed: Version, asked: String },
+    VersionMismatch { signed: Version, asked: String },
     #[error("{version} was revoked by its publisher: {why}")]
     Revoked { version: Version, why: String },
     #[error(
         "{version} can only be installed over {from} or newer, but {running} is running; roll {from} first"
     )]
-    TooFar {
+    UpgradeStepRequired {
         version: Version,
         from: Version,
         running: String,
@@ -60,13 +60,16 @@ pub enum Error {
     #[error("the publisher has superseded {version} with {by}")]
     Superseded { version: Version, by: Version },
     #[error("{version}: {doubt}")]
-    Uncertified { version: Version, doubt: Doubt },
+    Uncertified {
+        version: Version,
+        doubt: AttestationError,
+    },
     #[error("invalid `origins.builders` on this host: {0}")]
     Builders(String),
     #[error("invalid `origins.tee_verifiers` on this host: {0}")]
     Verifiers(String),
     #[error("{version} is signed for {platform}, but this host is {own}")]
-    OtherPlatform {
+    PlatformMismatch {
         version: Version,
         platform: String,
         own: String,
@@ -77,20 +80,20 @@ impl Error {
     /// Returns a stable `snake_case` code that identifies the error.
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::Kept(_) | Self::Unread(_) | Self::Builders(_) | Self::Verifiers(_) => {
+            Self::Io(_) | Self::Unreadable(_) | Self::Builders(_) | Self::Verifiers(_) => {
                 "repository_unread"
             }
             Self::NoRepository => "no_repository",
-            Self::OtherRoot { .. } => "other_root",
+            Self::RootMismatch { .. } => "other_root",
             Self::Untrusted { code, .. } => code,
             Self::Expired { .. } => "metadata_expired",
             Self::Unsigned { .. } => "release_unsigned",
-            Self::OtherVersion { .. } => "other_version",
+            Self::VersionMismatch { .. } => "other_version",
             Self::Revoked { .. } => "revoked",
-            Self::TooFar { .. } => "too_far",
+            Self::UpgradeStepRequired { .. } => "too_far",
             Self::Superseded { .. } => "superseded",
             Self::Uncertified { doubt, .. } => doubt.code(),
-            Self::OtherPlatform { .. } => "other_platform",
+            Self::PlatformMismatch { .. } => "other_platform",
         }
     }
 }

@@ -12,7 +12,7 @@ use futures_util::stream::once;
 use tough::{Bytes, Transport, TransportError, TransportErrorKind, TransportStream, async_trait};
 use url::Url;
 
-use crate::binary::fetch::source::whole;
+use crate::binary::fetch::source::read_to_vec;
 use crate::binary::{Client, Error, Limits};
 
 /// The timeouts are short because a client is waiting for the response. `tough` also applies its
@@ -26,7 +26,7 @@ const LIMITS: Limits = Limits {
 
 /// A source of repository metadata files.
 #[derive(Clone)]
-pub enum Files {
+pub enum MetadataSource {
     /// Files that are already in memory, by name, such as those stored in the log.
     Kept(Arc<BTreeMap<String, String>>),
     /// Files that are downloaded from the repository on demand.
@@ -37,7 +37,7 @@ pub enum Files {
     },
 }
 
-impl Files {
+impl MetadataSource {
     pub fn from(client: Client) -> Self {
         Self::Fetched {
             client: Arc::new(client),
@@ -58,24 +58,26 @@ impl Files {
 
     async fn text(&self, url: &Url) -> Result<String, TransportError> {
         let name = url.path().rsplit('/').next().unwrap_or_default();
-        let absent = || TransportError::new(TransportErrorKind::FileNotFound, url.as_str());
+        let not_found = || TransportError::new(TransportErrorKind::FileNotFound, url.as_str());
         let failed = |cause: Box<dyn StdError + Send + Sync>| {
             TransportError::new_with_cause(TransportErrorKind::Other, url.as_str(), cause)
         };
         match self {
-            Self::Kept(files) => files.get(name).cloned().ok_or_else(absent),
+            Self::Kept(files) => files.get(name).cloned().ok_or_else(not_found),
             Self::Fetched { client, seen } => {
                 let origin = client.at(url.as_str());
                 let origin = origin.map_err(|error| failed(error.into()))?;
-                let bytes = whole(&origin, &LIMITS).await.map_err(|error| match error {
-                    // Object stores return 403 for a missing file.
-                    Error::OriginRefused {
-                        status: 403 | 404 | 410,
-                        ..
-                    } => absent(),
-                    Error::Staging(error) if error.is_not_found() => absent(),
-                    error => failed(error.into()),
-                })?;
+                let bytes = read_to_vec(&origin, &LIMITS)
+                    .await
+                    .map_err(|error| match error {
+                        // Object stores return 403 for a missing file.
+                        Error::OriginRefused {
+                            status: 403 | 404 | 410,
+                            ..
+                        } => not_found(),
+                        Error::Staging(error) if error.is_not_found() => not_found(),
+                        error => failed(error.into()),
+                    })?;
                 let text = String::from_utf8(bytes).map_err(|error| failed(error.into()))?;
                 let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
                 seen.insert(name.to_owned(), text.clone());
@@ -86,14 +88,14 @@ impl Files {
 }
 
 #[async_trait]
-impl Transport for Files {
+impl Transport for MetadataSource {
     async fn fetch(&self, url: Url) -> Result<TransportStream, TransportError> {
         let text = self.text(&url).await?;
         Ok(Box::pin(once(ready(Ok(Bytes::from(text))))))
     }
 }
 
-impl fmt::Debug for Files {
+impl fmt::Debug for MetadataSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Kept(_) => "Kept",

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::releases::builders::Build;
-use aegis_updates_core::releases::certificate::{Certificate, encoded};
-use aegis_updates_core::releases::enclave::Verified;
+use aegis_updates_core::releases::certificate::{Certificate, pre_auth_encoding};
+use aegis_updates_core::releases::enclave::TeeAttestation;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::Ed25519KeyPair;
 use rcgen::KeyPair;
@@ -17,7 +17,7 @@ use tough::async_trait;
 use tough::key_source::KeySource;
 use tough::sign::{Sign, parse_keypair};
 
-use super::make::Made;
+use super::make::CommandResult;
 use crate::binary::verify::digest_of;
 use crate::files::write_durably;
 
@@ -52,7 +52,7 @@ impl KeySource for KeyFile {
 
 /// Generates an Ed25519 key that only this user can read, writes the public key to `FILE.pub` and
 /// returns that path. Never overwrites an existing private key.
-pub fn keygen(path: &Path) -> Made<PathBuf> {
+pub fn keygen(path: &Path) -> CommandResult<PathBuf> {
     if path.exists() {
         return Err(format!(
             "{} already exists; refusing to overwrite a key",
@@ -83,41 +83,49 @@ pub async fn certify(
     builder: &str,
     (source, commit): (&str, &str),
     key: &Path,
-) -> Made<Certificate> {
+) -> CommandResult<Certificate> {
     let build = Build {
         file: digest(file)?,
         builder,
         source,
         commit,
     };
-    signed(build.statement(), key).await
+    sign_statement(build.statement(), key).await
 }
 
 /// Signs a verifier's statement that `file` was built in a trusted execution environment. The
 /// statement includes the digest of the `evidence` file.
-pub async fn attest(file: &Path, verifier: &str, evidence: &Path, key: &Path) -> Made<Certificate> {
-    let verified = Verified {
+pub async fn attest(
+    file: &Path,
+    verifier: &str,
+    evidence: &Path,
+    key: &Path,
+) -> CommandResult<Certificate> {
+    let verified = TeeAttestation {
         file: digest(file)?,
         verifier,
         evidence: digest(evidence)?,
     };
-    signed(verified.statement(), key).await
+    sign_statement(verified.statement(), key).await
 }
 
 /// Returns the SHA-256 digest of the file at `path`.
-pub fn digest(path: &Path) -> Made<Digest> {
+pub fn digest(path: &Path) -> CommandResult<Digest> {
     let digest = fs::File::open(path).and_then(|file| digest_of(&file));
     digest.map_err(|error| format!("{}: {error}", path.display()))
 }
 
-async fn signed(statement: serde_json::Result<Vec<u8>>, key: &Path) -> Made<Certificate> {
+async fn sign_statement(
+    statement: serde_json::Result<Vec<u8>>,
+    key: &Path,
+) -> CommandResult<Certificate> {
     let statement = statement.map_err(|error| error.to_string())?;
-    let signature = signature(key, &encoded(&statement)).await?;
+    let signature = signature(key, &pre_auth_encoding(&statement)).await?;
     Ok(Certificate::signed(&statement, &signature))
 }
 
 /// Signs `message` with the private key in the file `key`.
-pub async fn signature(key: &Path, message: &[u8]) -> Made<Vec<u8>> {
+pub async fn signature(key: &Path, message: &[u8]) -> CommandResult<Vec<u8>> {
     let key = KeyFile(key.to_owned()).as_sign().await;
     let key = key.map_err(|error| error.to_string())?;
     let signature = key.sign(message, &SystemRandom::new()).await;

@@ -26,33 +26,33 @@ use tough::{ExpirationEnforcement, RepositoryLoader, TargetName};
 use url::Url;
 
 use super::keys::KeyFile;
-use super::read::chain;
+use super::read::format_chain;
 
 const SPECIFICATION: &str = "1.0.0";
 
 /// A result whose error is a message for the user who ran the command.
-pub type Made<T> = Result<T, String>;
+pub type CommandResult<T> = Result<T, String>;
 
 /// Edits a release repository in a local directory.
 ///
 /// Methods that sign metadata take the signing key files (`keys`) and how long the new metadata
 /// stays valid.
-pub struct Workshop {
+pub struct LocalRepository {
     directory: PathBuf,
 }
 
-impl Workshop {
+impl LocalRepository {
     pub const fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
 
-    fn metadata(&self) -> PathBuf {
+    fn metadata_dir(&self) -> PathBuf {
         self.directory.join("metadata")
     }
 
     /// Returns the path of the root to pin: the `N.root.json` with the highest version.
-    pub fn root(&self) -> Made<PathBuf> {
-        let metadata = self.metadata();
+    pub fn root_path(&self) -> CommandResult<PathBuf> {
+        let metadata = self.metadata_dir();
         let entries = fs::read_dir(&metadata)
             .map_err(|error| format!("invalid repository {}: {error}", self.directory.display()))?;
         let number = |path: &Path| {
@@ -70,16 +70,16 @@ impl Workshop {
 
     /// Returns the metadata files that a client needs to get from any root to the newest releases,
     /// by name.
-    pub fn newest(&self) -> Made<BTreeMap<String, String>> {
-        let directory = self.metadata();
-        let unread = |error| format!("{}: {error}", directory.display());
+    pub fn newest_metadata(&self) -> CommandResult<BTreeMap<String, String>> {
+        let directory = self.metadata_dir();
+        let read_error = |error| format!("{}: {error}", directory.display());
         let mut names = Vec::new();
-        for entry in fs::read_dir(&directory).map_err(unread)? {
-            let name = entry.map_err(unread)?.file_name();
+        for entry in fs::read_dir(&directory).map_err(read_error)? {
+            let name = entry.map_err(read_error)?.file_name();
             names.push(name.to_string_lossy().into_owned());
         }
         let read = |name: String| {
-            let text = fs::read_to_string(directory.join(&name)).map_err(unread)?;
+            let text = fs::read_to_string(directory.join(&name)).map_err(read_error)?;
             Ok((name, text))
         };
         newest(names).into_iter().map(read).collect()
@@ -92,9 +92,9 @@ impl Workshop {
         root_keys: &[PathBuf],
         threshold: u64,
         keys: &[PathBuf],
-        lasts: Duration,
-    ) -> Made<PathBuf> {
-        if self.metadata().exists() {
+        validity: Duration,
+    ) -> CommandResult<PathBuf> {
+        if self.metadata_dir().exists() {
             return Err(format!(
                 "{} already contains a release repository",
                 self.directory.display()
@@ -105,7 +105,7 @@ impl Workshop {
             spec_version: SPECIFICATION.to_owned(),
             consistent_snapshot: true,
             version: NonZeroU64::MIN,
-            expires: in_time(lasts)?,
+            expires: expiry_after(validity)?,
             keys: HashMap::new(),
             roles: HashMap::new(),
             _extra: HashMap::new(),
@@ -117,22 +117,22 @@ impl Workshop {
             (RoleType::Timestamp, keys, NonZeroU64::MIN),
         ];
         for (role, files, threshold) in of {
-            give(&mut root, role, files, threshold).await?;
+            assign_keys(&mut root, role, files, threshold).await?;
         }
-        self.publish(root, root_keys).await?;
-        let root = self.root()?;
+        self.write_root(root, root_keys).await?;
+        let root = self.root_path()?;
         let editor = RepositoryEditor::new(&root)
             .await
-            .map_err(|error| chain(&error))?;
-        self.sign(editor, NonZeroU64::MIN, keys, lasts).await?;
+            .map_err(|error| format_chain(&error))?;
+        self.sign(editor, NonZeroU64::MIN, keys, validity).await?;
         Ok(root)
     }
 
     /// Signs `root` and writes it. Fails unless `root_keys` meet its threshold.
-    async fn publish(&self, root: Root, root_keys: &[PathBuf]) -> Made<()> {
+    async fn write_root(&self, root: Root, root_keys: &[PathBuf]) -> CommandResult<()> {
         let mut may_sign = BTreeSet::new();
         for file in root_keys {
-            let id = id_of(file).await?.0;
+            let id = load_key_id(file).await?.0;
             let role = root.roles.get(&RoleType::Root);
             if role.is_some_and(|role| role.keyids.contains(&id)) {
                 may_sign.insert(id.to_vec());
@@ -146,12 +146,12 @@ impl Workshop {
                 may_sign.len()
             ));
         }
-        let (holder, signers) = (KeyHolder::Root(root.clone()), sources(root_keys));
+        let (holder, signers) = (KeyHolder::Root(root.clone()), key_sources(root_keys));
         let random = SystemRandom::new();
         let signed = SignedRole::new(root, &holder, &signers, &random);
-        let signed = signed.await.map_err(|error| chain(&error))?;
-        let written = signed.write(self.metadata(), true).await;
-        written.map_err(|error| chain(&error))
+        let signed = signed.await.map_err(|error| format_chain(&error))?;
+        let written = signed.write(self.metadata_dir(), true).await;
+        written.map_err(|error| format_chain(&error))
     }
 
     /// Replaces the release signing keys with `keys`. Clients learn of them by following the new
@@ -160,15 +160,15 @@ impl Workshop {
         &self,
         root_keys: &[PathBuf],
         keys: &[PathBuf],
-        lasts: Duration,
-    ) -> Made<()> {
+        validity: Duration,
+    ) -> CommandResult<()> {
         let (repository, _) = self.load().await?;
-        let version = next(&repository);
+        let version = next_version(&repository);
         let mut root = repository.root().signed.clone();
         root.version = root.version.saturating_add(1);
-        root.expires = in_time(lasts)?;
+        root.expires = expiry_after(validity)?;
         for role in [RoleType::Snapshot, RoleType::Targets, RoleType::Timestamp] {
-            give(&mut root, role, keys, NonZeroU64::MIN).await?;
+            assign_keys(&mut root, role, keys, NonZeroU64::MIN).await?;
         }
         let used: Vec<_> = root
             .roles
@@ -176,10 +176,10 @@ impl Workshop {
             .flat_map(|role| role.keyids.clone())
             .collect();
         root.keys.retain(|id, _| used.contains(id));
-        self.publish(root, root_keys).await?;
-        let editor = RepositoryEditor::from_repo(self.root()?, repository).await;
-        let editor = editor.map_err(|error| chain(&error))?;
-        self.sign(editor, version, keys, lasts).await
+        self.write_root(root, root_keys).await?;
+        let editor = RepositoryEditor::from_repo(self.root_path()?, repository).await;
+        let editor = editor.map_err(|error| format_chain(&error))?;
+        self.sign(editor, version, keys, validity).await
     }
 
     /// Copies `file` into the repository and signs it as the release that `manifest` describes.
@@ -188,11 +188,11 @@ impl Workshop {
         file: &Path,
         manifest: &Manifest,
         keys: &[PathBuf],
-        lasts: Duration,
-    ) -> Made<()> {
+        validity: Duration,
+    ) -> CommandResult<()> {
         let mut target = Target::from_path(file)
             .await
-            .map_err(|error| chain(&error))?;
+            .map_err(|error| format_chain(&error))?;
         let sha256 = hex::encode(&target.hashes.sha256).parse();
         let sha256: Digest = sha256.map_err(|_| "invalid SHA-256 digest".to_owned())?;
         let sha256 = manifest.program.unwrap_or(sha256);
@@ -201,7 +201,7 @@ impl Workshop {
             manifest.product, manifest.version, manifest.platform
         );
         let (repository, _) = self.load().await?;
-        let signed = Signed::all(&repository);
+        let signed = ExistingRelease::all(&repository);
         let before = signed.iter().find(|signed| signed.name == name);
         if before.is_some_and(|before| before.program != sha256) {
             let version = &manifest.version;
@@ -209,7 +209,7 @@ impl Workshop {
                 "{version} is already signed with a different binary; use a new version number"
             ));
         }
-        let other = |signed: &&Signed| {
+        let other = |signed: &&ExistingRelease| {
             signed.program == sha256 && signed.manifest.version != manifest.version
         };
         if let Some(other) = signed.iter().find(other) {
@@ -217,10 +217,14 @@ impl Workshop {
             return Err(format!("this binary is already signed as {version}"));
         }
         let manifest = &match before {
-            Some(before) => manifest.clone().beside(&before.manifest),
+            Some(before) => manifest.clone().merge_previous(&before.manifest),
             None => manifest.clone(),
         };
-        if manifest.certificates.iter().any(|of| !of.is_of(&sha256)) {
+        if manifest
+            .certificates
+            .iter()
+            .any(|of| !of.has_subject(&sha256))
+        {
             return Err(format!(
                 "a certificate does not match {}: either its builder produced a different binary from the source, or \
                  the certificate is for another release",
@@ -234,13 +238,13 @@ impl Workshop {
         target.custom = custom.into_iter().collect();
         let digest = hex::encode(&target.hashes.sha256);
         let path = self.directory.join(format!("targets/{digest}.{name}"));
-        let name = TargetName::new(name).map_err(|error| chain(&error))?;
+        let name = TargetName::new(name).map_err(|error| format_chain(&error))?;
         let is_new = !path.exists();
         let copied = fs::copy(file, &path);
         copied.map_err(|error| format!("failed to copy {}: {error}", file.display()))?;
-        let added = self.edit(keys, lasts, |editor| {
+        let added = self.edit(keys, validity, |editor| {
             let added = editor.add_target(name, target);
-            added.map_err(|error| chain(&error)).map(drop)
+            added.map_err(|error| format_chain(&error)).map(drop)
         });
         let added = added.await;
         if added.is_err() && is_new {
@@ -256,9 +260,10 @@ impl Workshop {
         version: &Version,
         why: &str,
         keys: &[PathBuf],
-        lasts: Duration,
-    ) -> Made<()> {
-        self.say(version, "revoked", why, keys, lasts).await
+        validity: Duration,
+    ) -> CommandResult<()> {
+        self.set_manifest_field(version, "revoked", why, keys, validity)
+            .await
     }
 
     /// Marks `version` as superseded, so that clusters roll `by` instead.
@@ -267,28 +272,31 @@ impl Workshop {
         version: &Version,
         by: &Version,
         keys: &[PathBuf],
-        lasts: Duration,
-    ) -> Made<()> {
+        validity: Duration,
+    ) -> CommandResult<()> {
         let (repository, _) = self.load().await?;
-        self.named(&repository, by)?;
+        self.targets_of(&repository, by)?;
         if version == by {
             return Err(format!("{version} cannot supersede itself"));
         }
         let by = by.to_string();
-        self.say(version, "superseded_by", &by, keys, lasts).await
+        self.set_manifest_field(version, "superseded_by", &by, keys, validity)
+            .await
     }
 
     /// Returns the targets of a version, one for each platform. Fails if there are none.
-    pub(super) fn named(
+    pub(super) fn targets_of(
         &self,
         repository: &tough::Repository,
         version: &Version,
-    ) -> Made<Vec<(TargetName, Target)>> {
-        let is_it = |target: &Target| {
+    ) -> CommandResult<Vec<(TargetName, Target)>> {
+        let has_version = |target: &Target| {
             let custom = serde_json::to_value(&target.custom).unwrap_or_default();
             Manifest::read(custom).is_ok_and(|manifest| manifest.version == *version)
         };
-        let found = repository.all_targets().filter(|(_, target)| is_it(target));
+        let found = repository
+            .all_targets()
+            .filter(|(_, target)| has_version(target));
         let found: Vec<_> = found
             .map(|(name, target)| (name.clone(), target.clone()))
             .collect();
@@ -303,23 +311,23 @@ impl Workshop {
     }
 
     /// Sets a manifest field on every target of a version and signs the result.
-    async fn say(
+    async fn set_manifest_field(
         &self,
         version: &Version,
         field: &str,
         what: &str,
         keys: &[PathBuf],
-        lasts: Duration,
-    ) -> Made<()> {
+        validity: Duration,
+    ) -> CommandResult<()> {
         let (repository, _) = self.load().await?;
-        let found = self.named(&repository, version)?;
-        self.edit(keys, lasts, |editor| {
+        let found = self.targets_of(&repository, version)?;
+        self.edit(keys, validity, |editor| {
             for (name, mut target) in found {
                 let what = Value::String(what.to_owned());
                 target.custom.insert(field.to_owned(), what);
                 editor
                     .add_target(name, target)
-                    .map_err(|error| chain(&error))?;
+                    .map_err(|error| format_chain(&error))?;
             }
             Ok(())
         })
@@ -327,26 +335,26 @@ impl Workshop {
     }
 
     /// Signs the current contents again with a new expiry time.
-    pub async fn renew(&self, keys: &[PathBuf], lasts: Duration) -> Made<()> {
-        self.edit(keys, lasts, |_| Ok(())).await
+    pub async fn renew(&self, keys: &[PathBuf], validity: Duration) -> CommandResult<()> {
+        self.edit(keys, validity, |_| Ok(())).await
     }
 
     async fn edit(
         &self,
         keys: &[PathBuf],
-        lasts: Duration,
-        change: impl FnOnce(&mut RepositoryEditor) -> Made<()>,
-    ) -> Made<()> {
+        validity: Duration,
+        change: impl FnOnce(&mut RepositoryEditor) -> CommandResult<()>,
+    ) -> CommandResult<()> {
         let (repository, root) = self.load().await?;
-        let version = next(&repository);
+        let version = next_version(&repository);
         let editor = RepositoryEditor::from_repo(root, repository).await;
-        let mut editor = editor.map_err(|error| chain(&error))?;
+        let mut editor = editor.map_err(|error| format_chain(&error))?;
         change(&mut editor)?;
-        self.sign(editor, version, keys, lasts).await
+        self.sign(editor, version, keys, validity).await
     }
 
-    pub(super) async fn load(&self) -> Made<(tough::Repository, PathBuf)> {
-        let root = self.root()?;
+    pub(super) async fn load(&self) -> CommandResult<(tough::Repository, PathBuf)> {
+        let root = self.root_path()?;
         let text = fs::read(&root).map_err(|error| format!("{}: {error}", root.display()))?;
         let at = |name: &str| {
             let path = self.directory.join(name);
@@ -364,7 +372,7 @@ impl Workshop {
             .expiration_enforcement(ExpirationEnforcement::Unsafe)
             .load()
             .await;
-        Ok((loaded.map_err(|error| chain(&error))?, root))
+        Ok((loaded.map_err(|error| format_chain(&error))?, root))
     }
 
     async fn sign(
@@ -372,31 +380,31 @@ impl Workshop {
         mut editor: RepositoryEditor,
         version: NonZeroU64,
         keys: &[PathBuf],
-        lasts: Duration,
-    ) -> Made<()> {
-        let ends = in_time(lasts)?;
+        validity: Duration,
+    ) -> CommandResult<()> {
+        let expires = expiry_after(validity)?;
         editor
             .snapshot_version(version)
-            .snapshot_expires(ends)
+            .snapshot_expires(expires)
             .timestamp_version(version)
-            .timestamp_expires(ends);
+            .timestamp_expires(expires);
         let targets = editor.targets_version(version);
-        let targets = targets.map_err(|error| chain(&error))?;
-        let targets = targets.targets_expires(ends);
-        targets.map_err(|error| chain(&error)).map(drop)?;
-        let signed = editor.sign(&sources(keys)).await;
+        let targets = targets.map_err(|error| format_chain(&error))?;
+        let targets = targets.targets_expires(expires);
+        targets.map_err(|error| format_chain(&error)).map(drop)?;
+        let signed = editor.sign(&key_sources(keys)).await;
         let signed = signed.map_err(|error| match error {
             tough::error::Error::SigningKeysNotFound { .. }
             | tough::error::Error::KeysNotFoundInRoot { .. } => {
                 "this key is not authorized to sign releases; pass the repository's current signing key with `--key`"
                     .to_owned()
             }
-            error => chain(&error),
+            error => format_chain(&error),
         })?;
         signed
-            .write(self.metadata())
+            .write(self.metadata_dir())
             .await
-            .map_err(|error| chain(&error))
+            .map_err(|error| format_chain(&error))
     }
 }
 
@@ -424,13 +432,13 @@ pub(super) fn newest(files: impl IntoIterator<Item = String>) -> Vec<String> {
 }
 
 /// A release that the repository already contains.
-struct Signed {
+struct ExistingRelease {
     name: String,
     program: Digest,
     manifest: Manifest,
 }
 
-impl Signed {
+impl ExistingRelease {
     fn all(repository: &tough::Repository) -> Vec<Self> {
         let targets = repository.targets().signed.targets.iter();
         let signed = targets.filter_map(|(name, target)| {
@@ -449,7 +457,7 @@ impl Signed {
 
 /// Returns the next metadata version, which is higher than the current targets, snapshot and
 /// timestamp versions.
-fn next(repository: &tough::Repository) -> NonZeroU64 {
+fn next_version(repository: &tough::Repository) -> NonZeroU64 {
     let newest = [
         repository.targets().signed.version,
         repository.snapshot().signed.version,
@@ -459,23 +467,23 @@ fn next(repository: &tough::Repository) -> NonZeroU64 {
     newest.saturating_add(1)
 }
 
-async fn id_of(file: &Path) -> Made<(Decoded<Hex>, Key)> {
+async fn load_key_id(file: &Path) -> CommandResult<(Decoded<Hex>, Key)> {
     let key = KeyFile(file.to_owned()).as_sign().await;
     let key = key.map_err(|error| error.to_string())?.tuf_key();
-    let id = key.key_id().map_err(|error| chain(&error))?;
+    let id = key.key_id().map_err(|error| format_chain(&error))?;
     Ok((id, key))
 }
 
 /// Assigns these keys and this signature threshold to `role`.
-async fn give(
+async fn assign_keys(
     root: &mut Root,
     role: RoleType,
     files: &[PathBuf],
     threshold: NonZeroU64,
-) -> Made<()> {
+) -> CommandResult<()> {
     let mut keyids = Vec::new();
     for file in files {
-        let (id, key) = id_of(file).await?;
+        let (id, key) = load_key_id(file).await?;
         root.keys.insert(id.clone(), key);
         // A duplicate key counts only once toward the threshold.
         if !keyids.contains(&id) {
@@ -497,16 +505,16 @@ async fn give(
     Ok(())
 }
 
-fn sources(keys: &[PathBuf]) -> Vec<Box<dyn KeySource>> {
+fn key_sources(keys: &[PathBuf]) -> Vec<Box<dyn KeySource>> {
     let source = |key: &PathBuf| Box::new(KeyFile(key.clone())) as Box<dyn KeySource>;
     keys.iter().map(source).collect()
 }
 
 /// Returns the expiry time for this validity period, in whole seconds as TUF requires.
-fn in_time(lasts: Duration) -> Made<Timestamp> {
+fn expiry_after(validity: Duration) -> CommandResult<Timestamp> {
     let end = Timestamp::now()
         .as_second()
-        .checked_add_unsigned(lasts.as_secs());
+        .checked_add_unsigned(validity.as_secs());
     let end = end.and_then(|end| Timestamp::from_second(end).ok());
     end.ok_or_else(|| "the expiry time is too far in the future".to_owned())
 }

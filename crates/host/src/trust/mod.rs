@@ -27,18 +27,18 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::spec::Binary;
 use aegis_updates_core::plans::version;
 use aegis_updates_core::releases::builders::Builders;
-use aegis_updates_core::releases::demands::Demands;
+use aegis_updates_core::releases::demands::AttestationPolicy;
 use aegis_updates_core::releases::repository::Repository;
 pub use error::Error;
-pub use read::{Listed, Read};
+pub use read::{SignedRelease, VerifiedRepository};
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::PemObject as _;
 use tempfile::TempDir;
 
-use self::files::Files;
-use crate::binary::Reach;
+use self::files::MetadataSource;
+use crate::binary::FetchConfig;
 use crate::files as disk;
-use crate::files::{at, off_runtime, read_if_present, write_durably};
+use crate::files::{at, read_if_present, run_blocking, write_durably};
 
 /// The trusted root: the newest one that this host has reached from its first.
 const ROOT: &str = "root.json";
@@ -50,7 +50,7 @@ const METADATA: &str = "metadata";
 /// Serializes writes of the root file. The periodic repository poll and a staging action can both
 /// try to write the first root. Without this lock, one can remove the other's temporary file and
 /// fail a roll that starts right after `release trust`.
-static ONE_WRITER: Mutex<()> = Mutex::new(());
+static ROOT_WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// This host's trust store: its pinned root, its accepted metadata and its configured requirements.
 #[derive(Debug, Clone)]
@@ -68,7 +68,7 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    pub fn new(directory: PathBuf, configured: &Reach) -> Self {
+    pub fn new(directory: PathBuf, configured: &FetchConfig) -> Self {
         Self {
             directory,
             allows_unsigned: configured.allow_unsigned,
@@ -84,17 +84,19 @@ impl Keyring {
     pub async fn root(&self, repository: Option<&Repository>) -> Result<Option<Vec<u8>>, Error> {
         let (path, offered) = (self.directory.join(ROOT), repository.cloned());
         let expected = self.directory.join(EXPECTED);
-        let root = off_runtime(move || {
-            let _one = ONE_WRITER.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(own) = read_if_present(&path).map_err(Error::Kept)? {
+        let root = run_blocking(move || {
+            let _guard = ROOT_WRITE_LOCK
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            if let Some(own) = read_if_present(&path).map_err(Error::Io)? {
                 return Ok(Some(own));
             }
             let Some(offered) = offered else {
                 return Ok(None);
             };
-            let expected = read_if_present(&expected).map_err(Error::Kept)?;
+            let expected = read_if_present(&expected).map_err(Error::Io)?;
             let root = first_root(&offered, expected.as_deref())?;
-            write_durably(&path, root.as_bytes(), 0o600).map_err(Error::Kept)?;
+            write_durably(&path, root.as_bytes(), 0o600).map_err(Error::Io)?;
             Ok(Some(root.as_bytes().to_vec()))
         });
         root.await
@@ -102,7 +104,7 @@ impl Keyring {
 
     /// Records the digest of the root that a joining host must start with. Call it before the host
     /// reads the log.
-    pub fn expect(directory: &Path, root: &Digest) -> Result<(), disk::Error> {
+    pub fn set_expected_root(directory: &Path, root: &Digest) -> Result<(), disk::Error> {
         fs::create_dir_all(directory).map_err(at("create the directory", directory))?;
         write_durably(
             &directory.join(EXPECTED),
@@ -116,13 +118,13 @@ impl Keyring {
     ///
     /// `running` is the version that the binary would replace. `wall_ms` is the log's wall time,
     /// which determines whether the metadata has expired.
-    pub async fn admits(
+    pub async fn verify_release(
         &self,
         binary: &Binary,
         running: Option<&str>,
         repository: Option<&Repository>,
         wall_ms: u64,
-    ) -> Result<Option<Listed>, Error> {
+    ) -> Result<Option<SignedRelease>, Error> {
         let Some(root) = self.root(repository).await? else {
             return Ok(None);
         };
@@ -130,26 +132,26 @@ impl Keyring {
             return Ok(None);
         }
         let repository = repository.ok_or(Error::NoRepository)?;
-        let kept = Files::Kept(repository.metadata.files.clone().into());
-        let taken = self.directory.join(METADATA);
-        let demands = self.demands()?;
-        let read = read::read(&root, repository, kept, &taken, &demands, wall_ms).await?;
-        self.follow(&root, &read).await?;
-        let is_it = |listed: &&Listed| listed.sha256 == binary.digest;
+        let stored = MetadataSource::Kept(repository.metadata.files.clone().into());
+        let datastore = self.directory.join(METADATA);
+        let policy = self.attestation_policy()?;
+        let read = read::read(&root, repository, stored, &datastore, &policy, wall_ms).await?;
+        self.pin_newer_root(&root, &read).await?;
+        let is_match = |listed: &&SignedRelease| listed.sha256 == binary.digest;
         let listed = read
             .releases
             .iter()
-            .find(is_it)
+            .find(is_match)
             .ok_or_else(|| Error::Unsigned {
                 digest: binary.digest,
                 url: repository.url.clone(),
             })?;
-        listed.may_run()?;
-        running.map_or(Ok(()), |running| listed.may_follow(running))?;
-        if version::same(&listed.manifest.version.to_string(), &binary.version) {
+        listed.check_can_run()?;
+        running.map_or(Ok(()), |running| listed.check_upgrade_from(running))?;
+        if version::is_same(&listed.manifest.version.to_string(), &binary.version) {
             Ok(Some(listed.clone()))
         } else {
-            Err(Error::OtherVersion {
+            Err(Error::VersionMismatch {
                 signed: listed.manifest.version.clone(),
                 asked: binary.version.clone(),
             })
@@ -159,40 +161,41 @@ impl Keyring {
     /// Verifies the metadata in `files` and returns the releases that it lists, without changing
     /// what this host has accepted. If the host's pinned root differs from the root of
     /// `repository`, the metadata must verify against both.
-    pub async fn newest(
+    pub async fn read_repository(
         &self,
         repository: &Repository,
-        files: Files,
+        files: MetadataSource,
         wall_ms: u64,
-    ) -> Result<Read, Error> {
+    ) -> Result<VerifiedRepository, Error> {
         let offered = repository.root.as_bytes();
         let own = self.root(None).await?.filter(|own| own != offered);
-        let mut judge = offered;
+        let mut trusted_root = offered;
         if let Some(own) = &own {
             // Check that a new host could start from the offered root.
-            let empty = self.beside(false).await?;
+            let empty = self.scratch_datastore(false).await?;
             let files = files.clone();
-            let none = Demands::default();
+            let none = AttestationPolicy::default();
             read::read(offered, repository, files, empty.path(), &none, wall_ms).await?;
-            judge = own;
+            trusted_root = own;
         }
-        let taken = self.beside(true).await?;
-        let (taken, demands) = (taken.path(), self.demands()?);
-        let mut read = read::read(judge, repository, files, taken, &demands, wall_ms).await?;
+        let datastore = self.scratch_datastore(true).await?;
+        let (datastore, policy) = (datastore.path(), self.attestation_policy()?);
+        let mut read =
+            read::read(trusted_root, repository, files, datastore, &policy, wall_ms).await?;
         read.allows_unsigned = self.allows_unsigned;
         Ok(read)
     }
 
     /// Returns the configuration error that would make this host reject every signed release, if
     /// any. Blocking.
-    pub fn problem(configured: &Reach) -> Option<String> {
-        let demands = Self::new(PathBuf::new(), configured).demands();
-        demands.err().map(|error| error.to_string())
+    pub fn config_error(configured: &FetchConfig) -> Option<String> {
+        let policy = Self::new(PathBuf::new(), configured).attestation_policy();
+        policy.err().map(|error| error.to_string())
     }
 
     /// Loads the attestation policy. Its files are read again on every call.
-    fn demands(&self) -> Result<Demands, Error> {
-        Ok(Demands {
+    fn attestation_policy(&self) -> Result<AttestationPolicy, Error> {
+        Ok(AttestationPolicy {
             builders: self.builders()?,
             verifiers: public_keys(&self.verifiers).map_err(Error::Verifiers)?,
             rebuilt: self.rebuilt.as_deref().map(rebuilt).transpose()?,
@@ -219,7 +222,7 @@ impl Keyring {
 
     /// Pins the newer root that verification reached, if any. Keys that it removed stay untrusted,
     /// even if the log later presents an older root.
-    async fn follow(&self, root: &[u8], read: &Read) -> Result<(), Error> {
+    async fn pin_newer_root(&self, root: &[u8], read: &VerifiedRepository) -> Result<(), Error> {
         let Some(newer) = &read.newer_root else {
             return Ok(());
         };
@@ -227,11 +230,13 @@ impl Keyring {
             return Ok(());
         }
         let (path, newer) = (self.directory.join(ROOT), newer.clone());
-        let kept = off_runtime(move || {
-            let _one = ONE_WRITER.lock().unwrap_or_else(PoisonError::into_inner);
+        let stored = run_blocking(move || {
+            let _guard = ROOT_WRITE_LOCK
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
             write_durably(&path, newer.as_bytes(), 0o600)
         });
-        kept.await.map_err(Error::Kept)
+        stored.await.map_err(Error::Io)
     }
 
     /// Creates a temporary metadata directory: a copy of this host's accepted metadata if `copied`,
@@ -239,24 +244,24 @@ impl Keyring {
     ///
     /// A read-only query must not advance the stored metadata. The host would then reject the older
     /// metadata in the log, which it may be using to stage a release.
-    async fn beside(&self, copied: bool) -> Result<TempDir, Error> {
+    async fn scratch_datastore(&self, copied: bool) -> Result<TempDir, Error> {
         let directory = self.directory.clone();
-        let made = off_runtime(move || {
-            let aside = tempfile::tempdir_in(&directory)
+        let made = run_blocking(move || {
+            let scratch = tempfile::tempdir_in(&directory)
                 .map_err(at("create a temporary directory in", &directory))?;
             if !copied {
-                return Ok(aside);
+                return Ok(scratch);
             }
-            let kept = directory.join(METADATA);
-            fs::create_dir_all(&kept).map_err(at("create the directory", &kept))?;
-            for entry in fs::read_dir(&kept).map_err(at("list", &kept))? {
-                let entry = entry.map_err(at("list", &kept))?;
-                let copied = fs::copy(entry.path(), aside.path().join(entry.file_name()));
+            let stored = directory.join(METADATA);
+            fs::create_dir_all(&stored).map_err(at("create the directory", &stored))?;
+            for entry in fs::read_dir(&stored).map_err(at("list", &stored))? {
+                let entry = entry.map_err(at("list", &stored))?;
+                let copied = fs::copy(entry.path(), scratch.path().join(entry.file_name()));
                 copied.map_err(at("copy", &entry.path()))?;
             }
-            Ok(aside)
+            Ok(scratch)
         });
-        made.await.map_err(Error::Kept)
+        made.await.map_err(Error::Io)
     }
 }
 
@@ -264,8 +269,9 @@ impl Keyring {
 /// ignored.
 fn rebuilt(list: &Path) -> Result<BTreeSet<Digest>, Error> {
     let text = fs::read_to_string(list);
-    let text = text
-        .map_err(|error| Error::Unread(format!("origins.rebuilt: {}: {error}", list.display())))?;
+    let text = text.map_err(|error| {
+        Error::Unreadable(format!("origins.rebuilt: {}: {error}", list.display()))
+    })?;
     let first = text
         .lines()
         .filter_map(|line| line.split_whitespace().next());
@@ -290,9 +296,9 @@ fn first_root<'a>(offered: &'a Repository, expected: Option<&[u8]>) -> Result<&'
     let files = offered.metadata.files.iter();
     let roots = files.filter(|(name, _)| name.ends_with("root.json"));
     let mut roots = roots.map(|(_, text)| text).chain([&offered.root]);
-    let is_it = |root: &&String| Digest::of(root.as_bytes()).to_string().as_bytes() == expected;
-    let found = roots.find(is_it).map(String::as_str);
-    found.ok_or_else(|| Error::OtherRoot {
+    let is_match = |root: &&String| Digest::of(root.as_bytes()).to_string().as_bytes() == expected;
+    let found = roots.find(is_match).map(String::as_str);
+    found.ok_or_else(|| Error::RootMismatch {
         url: offered.url.clone(),
     })
 }
@@ -304,22 +310,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_releases_are_judged_by_is_missed_before_the_first_roll() {
-        assert_eq!(Keyring::problem(&Reach::default()), None);
+    fn missing_policy_files_are_reported_as_config_errors() {
+        assert_eq!(Keyring::config_error(&FetchConfig::default()), None);
         for (key, value) in [
             ("builders", "['/absent']"),
             ("tee_verifiers", "['/absent']"),
             ("rebuilt", "'/absent'"),
         ] {
             let configured = toml::from_str(&format!("{key} = {value}")).unwrap();
-            let told = Keyring::problem(&configured).unwrap();
-            assert!(told.contains(key) && told.contains("/absent"), "{told}");
+            let message = Keyring::config_error(&configured).unwrap();
+            assert!(
+                message.contains(key) && message.contains("/absent"),
+                "{message}"
+            );
         }
     }
 
     /// The host may join after a compromised member has written its own repository to the log.
     #[tokio::test]
-    async fn a_host_begins_with_the_root_that_its_join_token_names() {
+    async fn first_root_must_match_the_join_token() {
         let offered = |root: &str| Repository {
             url: "https://a.example".to_owned(),
             product: "aegis-server".to_owned(),
@@ -337,8 +346,8 @@ mod tests {
             ("first", "hostile", None),
         ] {
             let directory = tempfile::tempdir().unwrap();
-            Keyring::expect(directory.path(), &Digest::of(expected.as_bytes())).unwrap();
-            let keyring = Keyring::new(directory.path().to_owned(), &Reach::default());
+            Keyring::set_expected_root(directory.path(), &Digest::of(expected.as_bytes())).unwrap();
+            let keyring = Keyring::new(directory.path().to_owned(), &FetchConfig::default());
             let found = keyring.root(Some(&offered(root))).await;
             let found = found.ok().flatten();
             assert_eq!(found.as_deref(), begins.map(str::as_bytes), "{expected}");
@@ -346,7 +355,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn several_may_be_the_first_to_write_it_down() {
+    async fn concurrent_first_pins_all_succeed() {
         let repository = Repository {
             url: String::new(),
             product: String::new(),
@@ -357,7 +366,7 @@ mod tests {
         };
         for _ in 0..20 {
             let directory = tempfile::tempdir().unwrap();
-            let keyring = Keyring::new(directory.path().to_owned(), &Reach::default());
+            let keyring = Keyring::new(directory.path().to_owned(), &FetchConfig::default());
             let all = (0..8).map(|_| keyring.root(Some(&repository)));
             for root in futures_util::future::join_all(all).await {
                 assert!(root.unwrap().is_some());

@@ -12,15 +12,15 @@ use aegis_updates_core::base::digest::Digest;
 use tempfile::NamedTempFile;
 
 use super::keys::digest;
-use super::make::Made;
-use super::read::chain;
+use super::make::CommandResult;
+use super::read::format_chain;
 use crate::files::{entries, parent};
 
 const TIMESTAMP: &str = "metadata/timestamp.json";
 
 /// Copies the new files and returns a one-line summary. Fails without changing anything if `to` has
 /// metadata that `from` lacks.
-pub fn publish(from: &Path, to: &Path) -> Made<String> {
+pub fn publish(from: &Path, to: &Path) -> CommandResult<String> {
     if !from.join(TIMESTAMP).is_file() {
         return Err(format!(
             "{} is not a release repository; create one with \
@@ -29,15 +29,15 @@ pub fn publish(from: &Path, to: &Path) -> Made<String> {
         ));
     }
     let differs = |name: &PathBuf| digest(&from.join(name)) != digest(&to.join(name));
-    if let Some(name) = files(to, "metadata")?.into_iter().find(differs) {
+    if let Some(name) = immutable_files(to, "metadata")?.into_iter().find(differs) {
         return Err(format!(
             "{} comes from another repository or from a newer copy of this one; sign and publish from that copy",
             to.join(name).display()
         ));
     }
     let all = [
-        files(from, "targets")?,
-        files(from, "metadata")?,
+        immutable_files(from, "targets")?,
+        immutable_files(from, "metadata")?,
         vec![TIMESTAMP.into()],
     ];
     let new: Vec<PathBuf> = all.into_iter().flatten().filter(differs).collect();
@@ -55,7 +55,7 @@ pub fn publish(from: &Path, to: &Path) -> Made<String> {
 
 /// Lists the immutable files in a subdirectory: those whose names start with a version or a digest.
 /// This excludes a key file that was left there.
-fn files(repository: &Path, part: &str) -> Made<Vec<PathBuf>> {
+fn immutable_files(repository: &Path, part: &str) -> CommandResult<Vec<PathBuf>> {
     let directory = repository.join(part);
     if !directory.exists() {
         return Ok(Vec::new());
@@ -67,20 +67,20 @@ fn files(repository: &Path, part: &str) -> Made<Vec<PathBuf>> {
             || first.parse::<Digest>().is_ok();
         is_signed.then(|| Path::new(part).join(name))
     };
-    let all = entries(&directory).map_err(|error| chain(&error))?;
+    let all = entries(&directory).map_err(|error| format_chain(&error))?;
     Ok(all.iter().filter_map(named).collect())
 }
 
 /// Copies a file atomically and durably, and makes it world-readable.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(parent(to))?;
-    let mut aside = NamedTempFile::new_in(parent(to))?;
-    io::copy(&mut File::open(from)?, &mut aside)?;
-    aside
+    let mut temp_file = NamedTempFile::new_in(parent(to))?;
+    io::copy(&mut File::open(from)?, &mut temp_file)?;
+    temp_file
         .as_file()
         .set_permissions(Permissions::from_mode(0o644))?;
-    aside.as_file().sync_all()?;
-    aside.persist(to)?;
+    temp_file.as_file().sync_all()?;
+    temp_file.persist(to)?;
     File::open(parent(to))?.sync_all()
 }
 
@@ -89,14 +89,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_key_is_published_and_nothing_older_or_half() {
+    fn publish_excludes_keys_and_stale_or_partial_updates() {
         let directory = tempfile::tempdir().unwrap();
         let [own, old, web] = ["own", "old", "web"].map(|name| directory.path().join(name));
         let write = |path: PathBuf, text: &str| {
             fs::create_dir_all(parent(&path)).unwrap();
             fs::write(path, text).unwrap();
         };
-        let shown = || fs::read_to_string(web.join(TIMESTAMP)).unwrap();
+        let published_timestamp = || fs::read_to_string(web.join(TIMESTAMP)).unwrap();
         for name in [TIMESTAMP, "metadata/1.targets.json", "metadata/root.key"] {
             write(own.join(name), "1");
             write(old.join(name), "1");
@@ -110,13 +110,13 @@ mod tests {
         fs::create_dir_all(web.join(&program)).unwrap();
         publish(&own, &web).unwrap_err();
         assert_eq!(
-            shown(),
+            published_timestamp(),
             "1",
             "the timestamp must not advance if a binary was not written"
         );
         fs::remove_dir(web.join(&program)).unwrap();
         assert!(publish(&own, &web).unwrap().ends_with("new files: 3"));
         assert!(publish(&old, &web).unwrap_err().contains("newer copy"));
-        assert_eq!(shown(), "2");
+        assert_eq!(published_timestamp(), "2");
     }
 }

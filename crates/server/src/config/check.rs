@@ -104,12 +104,12 @@ pub(super) fn timing(config: &Config, problems: &mut Vec<Problem>) {
             ),
         ));
     }
-    let least = Millis(max.0 * WORST_ELECTION_IN_TIMEOUTS * GRACE_IN_WORST_ELECTIONS);
-    if config.cluster.quorum_loss_grace < least {
+    let min_grace = Millis(max.0 * WORST_ELECTION_IN_TIMEOUTS * GRACE_IN_WORST_ELECTIONS);
+    if config.cluster.quorum_loss_grace < min_grace {
         problems.push(Problem::new(
             "cluster.quorum_loss_grace",
             format!(
-                "{} is less than {least}, three times the longest election. An ordinary leader change could \
+                "{} is less than {min_grace}, three times the longest election. An ordinary leader change could \
                  trigger a rollback",
                 config.cluster.quorum_loss_grace
             ),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use aegis_updates_core::base::address::without_secrets;
+use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::duration::Millis;
 pub use aegis_updates_host::adapter::http::Counter;
 use aegis_updates_host::files;
@@ -168,15 +168,15 @@ impl Database {
 
     /// Returns the database's data directory, if `data_dir` or `arguments` specifies one.
     pub fn data(&self) -> Option<PathBuf> {
-        let said = || argument(&self.arguments, &["--data-dir", "-d"]).map(PathBuf::from);
-        let directory = self.data_dir.clone().or_else(said)?;
+        let from_arguments = || argument(&self.arguments, &["--data-dir", "-d"]).map(PathBuf::from);
+        let directory = self.data_dir.clone().or_else(from_arguments)?;
         Some(self.works_in().join(directory))
     }
 
     /// Returns the database's working directory. The default is outside the release directory, so
     /// files written there survive an update.
     pub fn works_in(&self) -> PathBuf {
-        let beside = || files::parent(self.install().replaced()).to_owned();
+        let beside = || files::parent(self.install().swap_path()).to_owned();
         self.working_dir.clone().unwrap_or_else(beside)
     }
 
@@ -189,7 +189,7 @@ impl Database {
             return;
         };
         for counter in http.inventory.values_mut() {
-            counter.url = without_secrets(&counter.url);
+            counter.url = redact_url(&counter.url);
         }
         let optional = [
             &mut http.drain,
@@ -200,7 +200,7 @@ impl Database {
             &mut http.backup,
         ];
         for endpoint in optional.into_iter().flatten().chain([&mut http.health]) {
-            endpoint.url = without_secrets(&endpoint.url);
+            endpoint.url = redact_url(&endpoint.url);
         }
     }
 }
@@ -215,7 +215,7 @@ impl fmt::Debug for Database {
 
 impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&without_secrets(&self.url))
+        f.write_str(&redact_url(&self.url))
     }
 }
 

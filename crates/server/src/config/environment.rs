@@ -33,39 +33,39 @@ pub fn parse(text: &str) -> Result<Vec<(String, String)>, Problem> {
             why: "the file starts with a byte order mark; save it as UTF-8 without one".to_owned(),
         });
     }
-    let mut reader = Reader {
+    let mut parser = Parser {
         found: Vec::new(),
         name: String::new(),
         value: String::new(),
-        kept: 0,
+        trimmed_len: 0,
         line: 1,
     };
     let mut state = State::Before;
     for char in text.chars() {
-        state = reader.take(state, char)?;
-        reader.line += usize::from(char == '\n');
+        state = parser.feed(state, char)?;
+        parser.line += usize::from(char == '\n');
     }
     match state {
         State::Before | State::Comment | State::CommentEscaped => {}
         State::Single | State::Double | State::DoubleEscaped => {
-            return Err(reader.refused("unterminated quote"));
+            return Err(parser.error("unterminated quote"));
         }
-        _ => reader.end(state)?,
+        _ => parser.finish_variable(state)?,
     }
-    Ok(reader.found)
+    Ok(parser.found)
 }
 
-struct Reader {
+struct Parser {
     found: Vec<(String, String)>,
     name: String,
     value: String,
     /// The length of `value` without its trailing unquoted whitespace, which is trimmed.
-    kept: usize,
+    trimmed_len: usize,
     line: usize,
 }
 
-impl Reader {
-    fn take(&mut self, state: State, char: char) -> Result<State, Problem> {
+impl Parser {
+    fn feed(&mut self, state: State, char: char) -> Result<State, Problem> {
         let (ends, blank) = (matches!(char, '\n' | '\r'), matches!(char, ' ' | '\t'));
         Ok(match state {
             State::Before => match char {
@@ -77,7 +77,7 @@ impl Reader {
                 }
             },
             State::Name | State::BeforeValue | State::Value if ends => {
-                self.end(state)?;
+                self.finish_variable(state)?;
                 State::Before
             }
             State::Name if char == '=' => State::BeforeValue,
@@ -123,20 +123,20 @@ impl Reader {
         })
     }
 
-    fn push(&mut self, char: char, stands: bool) {
+    fn push(&mut self, char: char, significant: bool) {
         self.value.push(char);
-        if stands {
-            self.kept = self.value.len();
+        if significant {
+            self.trimmed_len = self.value.len();
         }
     }
 
-    fn end(&mut self, state: State) -> Result<(), Problem> {
+    fn finish_variable(&mut self, state: State) -> Result<(), Problem> {
         let name = std::mem::take(&mut self.name);
         let mut value = std::mem::take(&mut self.value);
-        value.truncate(std::mem::take(&mut self.kept));
+        value.truncate(std::mem::take(&mut self.trimmed_len));
         let name = name.trim_end();
         if state == State::Name {
-            return Err(self.refused("expected NAME=value"));
+            return Err(self.error("expected NAME=value"));
         }
         let mut letters = name.chars();
         let begins = letters
@@ -149,13 +149,13 @@ impl Reader {
             } else {
                 format!("`{name}` is not a valid variable name, so systemd would ignore it")
             };
-            return Err(self.refused(&why));
+            return Err(self.error(&why));
         }
         self.found.push((name.to_owned(), value));
         Ok(())
     }
 
-    fn refused(&self, why: &str) -> Problem {
+    fn error(&self, why: &str) -> Problem {
         Problem {
             line: self.line,
             why: why.to_owned(),
@@ -176,7 +176,7 @@ mod tests {
 
     /// The expected values are those that `systemd-run --property=EnvironmentFile=` produces.
     #[test]
-    fn environment_file_values_are_those_that_systemd_gives() {
+    fn values_match_systemd() {
         for (text, expected) in [
             ("PASSWORD=horse", "horse"),
             ("PASSWORD=\"horse\"\n", "horse"),
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_systemd_leaves_out_is_an_error_with_its_line() {
+    fn lines_that_systemd_ignores_are_errors() {
         for (text, line) in [
             ("\u{feff}PASSWORD=x", 1),
             ("A=1\nexport PASSWORD=x", 2),

@@ -12,13 +12,13 @@ use toml::de::Error;
 
 /// A configuration value from the file or from a variable, or a table that can mix both.
 #[derive(Debug, Clone)]
-pub enum Given {
+pub enum MergedValue {
     File(Value),
     Variable(String),
-    Table(BTreeMap<String, Given>),
+    Table(BTreeMap<String, MergedValue>),
 }
 
-impl From<Value> for Given {
+impl From<Value> for MergedValue {
     fn from(value: Value) -> Self {
         match value {
             Value::Table(table) => {
@@ -30,9 +30,9 @@ impl From<Value> for Given {
     }
 }
 
-impl Given {
+impl MergedValue {
     /// Parses a variable's text as a TOML value, such as `true`, `3` or `["--port", "1"]`.
-    fn read(text: &str) -> Result<Value, Error> {
+    fn parse_toml(text: &str) -> Result<Value, Error> {
         let mut table: toml::Table = toml::from_str(&format!("value = {text}"))
             .map_err(|_| Error::custom(format!("`{text}` is not a valid TOML value")))?;
         let value = table.remove("value");
@@ -40,7 +40,7 @@ impl Given {
     }
 }
 
-impl IntoDeserializer<'_, Error> for Given {
+impl IntoDeserializer<'_, Error> for MergedValue {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -53,14 +53,14 @@ macro_rules! as_written {
         $(fn $ask<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
             match self {
                 Self::File(value) => value.$ask(visitor),
-                Self::Variable(text) => Self::read(&text)?.$ask(visitor),
+                Self::Variable(text) => Self::parse_toml(&text)?.$ask(visitor),
                 table => table.deserialize_any(visitor),
             }
         })*
     };
 }
 
-impl<'de> Deserializer<'de> for Given {
+impl<'de> Deserializer<'de> for MergedValue {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {

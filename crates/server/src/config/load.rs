@@ -10,16 +10,16 @@ use toml::{Table, Value};
 
 use super::Config;
 use super::compat::fill_defaults;
-use super::given::Given;
+use super::given::MergedValue;
 
 /// `AEGIS_UPDATES_LISTEN__API` overrides `api` in `[listen]`.
 const PREFIX: &str = "AEGIS_UPDATES_";
 /// Separates a table from its key. Variables without it are not configuration overrides.
 const NESTING: &str = "__";
 /// The table whose keys are the database's own variable names, so their case is preserved.
-const FREE_NAMES: [&str; 2] = ["database", "environment"];
+const CASE_SENSITIVE_TABLE: [&str; 2] = ["database", "environment"];
 /// The lowest Jaro-Winkler similarity at which a known key is suggested for an unknown one.
-const LIKE_ENOUGH: f64 = 0.7;
+const MIN_SIMILARITY: f64 = 0.7;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Error {
@@ -68,27 +68,27 @@ pub fn parse(
     variables.sort();
     if variables.is_empty() {
         // Deserialize directly from the text, so that errors include a line number.
-        let config = toml::from_str(text).map_err(|error| explained(source, &error))?;
+        let config = toml::from_str(text).map_err(|error| convert_error(source, &error))?;
         return Ok(fill_defaults(config));
     }
-    let table: Table = toml::from_str(text).map_err(|error| explained(source, &error))?;
-    let mut given = Given::from(Value::Table(table));
+    let table: Table = toml::from_str(text).map_err(|error| convert_error(source, &error))?;
+    let mut merged = MergedValue::from(Value::Table(table));
     for (name, value) in &variables {
-        override_key(&mut given, name, value)?;
+        override_key(&mut merged, name, value)?;
     }
     let names: Vec<_> = variables.iter().map(|(name, _)| name.as_str()).collect();
     let sources = format!("{source} with {}", names.join(", "));
-    let config = Config::deserialize(given).map_err(|error| explained(&sources, &error))?;
+    let config = Config::deserialize(merged).map_err(|error| convert_error(&sources, &error))?;
     Ok(fill_defaults(config))
 }
 
-fn override_key(given: &mut Given, variable: &str, value: &str) -> Result<(), Error> {
-    let mut at = given;
+fn override_key(merged: &mut MergedValue, variable: &str, value: &str) -> Result<(), Error> {
+    let mut at = merged;
     for key in keys(&variable[PREFIX.len()..]) {
-        if let Given::Variable(_) = at {
-            *at = Given::Table(BTreeMap::new());
+        if let MergedValue::Variable(_) = at {
+            *at = MergedValue::Table(BTreeMap::new());
         }
-        let Given::Table(table) = at else {
+        let MergedValue::Table(table) = at else {
             return Err(Error::NotATable {
                 variable: variable.to_owned(),
                 key,
@@ -96,9 +96,9 @@ fn override_key(given: &mut Given, variable: &str, value: &str) -> Result<(), Er
         };
         at = table
             .entry(key)
-            .or_insert_with(|| Given::Variable(String::new()));
+            .or_insert_with(|| MergedValue::Variable(String::new()));
     }
-    *at = Given::Variable(value.to_owned());
+    *at = MergedValue::Variable(value.to_owned());
     Ok(())
 }
 
@@ -107,14 +107,14 @@ fn override_key(given: &mut Given, variable: &str, value: &str) -> Result<(), Er
 fn keys(path: &str) -> Vec<String> {
     let mut keys = Vec::new();
     let mut rest = path;
-    while keys != FREE_NAMES
+    while keys != CASE_SENSITIVE_TABLE
         && let Some((key, below)) = rest.split_once(NESTING)
     {
         keys.push(key.to_ascii_lowercase());
         rest = below;
     }
-    let is_free = keys == FREE_NAMES;
-    keys.push(if is_free {
+    let keeps_case = keys == CASE_SENSITIVE_TABLE;
+    keys.push(if keeps_case {
         rest.to_owned()
     } else {
         rest.to_ascii_lowercase()
@@ -124,14 +124,14 @@ fn keys(path: &str) -> Vec<String> {
 
 /// Converts a TOML error. For an unknown field, serde lists every valid key, and this suggests only
 /// the closest one.
-fn explained(source: &str, error: &toml::de::Error) -> Error {
+fn convert_error(source: &str, error: &toml::de::Error) -> Error {
     let message = error.message();
     let mut quoted = message.split('`').skip(1).step_by(2);
     match quoted.next() {
         Some(key) if message.starts_with("unknown field") => {
             let nearest = quoted
                 .map(|known| (strsim::jaro_winkler(key, known), known))
-                .filter(|(likeness, _)| *likeness >= LIKE_ENOUGH)
+                .filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
                 .max_by(|one, other| one.0.total_cmp(&other.0));
             Error::UnknownKey {
                 source: source.to_owned(),

@@ -24,14 +24,14 @@ use std::path::PathBuf;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::{QUORUM_LOSS_GRACE, VOTERS_MAX};
-use aegis_updates_host::binary::Reach;
+use aegis_updates_host::binary::FetchConfig;
 use aegis_updates_host::checks::Checks;
 use aegis_updates_host::executor::Hooks;
 pub use check::Problem;
 pub use database::Database;
 use serde::{Deserialize, Serialize};
 
-use crate::control::notifier::Notify;
+use crate::control::notifier::NotifyConfig;
 
 /// The path of the configuration file if `--config` is not given.
 pub const DEFAULT_PATH: &str = "/etc/aegis-updates/config.toml";
@@ -54,14 +54,14 @@ pub struct Config {
     pub database: Database,
     /// How this host connects to the servers that releases are downloaded from.
     #[serde(default)]
-    pub origins: Reach,
+    pub origins: FetchConfig,
     /// Checks that must pass before a new release is accepted on this host.
     #[serde(default)]
     pub checks: Checks,
     #[serde(default)]
     pub hooks: Hooks,
     #[serde(default)]
-    pub notify: Notify,
+    pub notify: NotifyConfig,
     #[serde(default)]
     pub log: Log,
 }

@@ -21,7 +21,7 @@ fn example_is_valid() {
 }
 
 #[test]
-fn an_unknown_key_names_the_nearest() {
+fn unknown_key_suggests_the_closest_match() {
     let text = EXAMPLE.replace("install_path", "instal_path");
     let Err(Error::UnknownKey { key, nearest, .. }) = read(&text, &[]) else {
         panic!("the unknown key was accepted");
@@ -36,7 +36,7 @@ fn an_unknown_key_names_the_nearest() {
 }
 
 #[test]
-fn variables_override_the_file_and_others_are_left_alone() {
+fn variables_override_the_file() {
     let config = read(
         EXAMPLE,
         &[
@@ -58,7 +58,7 @@ fn variables_override_the_file_and_others_are_left_alone() {
 }
 
 #[test]
-fn what_is_refused_names_its_key() {
+fn invalid_value_names_its_key() {
     let refused = |name, value| problem_keys(EXAMPLE, &[(name, value)]);
     for (name, value, key) in [
         ("AEGIS_UPDATES_LISTEN__API", "0.0.0.0:7460", "listen.api"),
@@ -115,7 +115,7 @@ fn what_is_refused_names_its_key() {
 }
 
 #[test]
-fn what_is_printed_holds_no_secret() {
+fn output_contains_no_secrets() {
     let text = EXAMPLE.replace(
         "\ninstall_path",
         "\nenvironment = { PASSWORD = \"horse\" }\nhttp = { health = { url = \"http://a:horse@db/?key=horse\" } }\ninstall_path",
@@ -136,7 +136,7 @@ fn what_is_printed_holds_no_secret() {
 }
 
 #[test]
-fn variables_a_variable_is_text_where_text_is_wanted_and_keeps_its_case() {
+fn variables_take_the_field_type_and_keep_case() {
     let config = read(
         EXAMPLE,
         &[
@@ -159,23 +159,26 @@ fn variables_a_variable_is_text_where_text_is_wanted_and_keeps_its_case() {
 }
 
 #[test]
-fn same_loopback_and_loopback_members_what_others_are_told_must_lead_here() {
-    let apart = ("AEGIS_UPDATES_LISTEN__MEMBERS", "192.0.2.1:7461");
-    let inferred = read(EXAMPLE, &[apart]).expect("well-formed");
+fn advertised_database_address_must_not_be_loopback() {
+    let remote_members = ("AEGIS_UPDATES_LISTEN__MEMBERS", "192.0.2.1:7461");
+    let inferred = read(EXAMPLE, &[remote_members]).expect("well-formed");
     assert_eq!(inferred.database.told_address(), "http://192.0.2.1:9090");
     let loopback = (
         "AEGIS_UPDATES_DATABASE__ADDRESS_ADVERTISED",
         "http://127.0.0.1:9090",
     );
     assert_eq!(
-        problem_keys(EXAMPLE, &[apart, loopback]),
+        problem_keys(EXAMPLE, &[remote_members, loopback]),
         ["database.address_advertised"]
     );
-    let told = (
+    let advertised = (
         "AEGIS_UPDATES_DATABASE__ADDRESS_ADVERTISED",
         "http://192.0.2.1:9090",
     );
-    assert_eq!(problem_keys(EXAMPLE, &[apart, told]), Vec::<&str>::new());
+    assert_eq!(
+        problem_keys(EXAMPLE, &[remote_members, advertised]),
+        Vec::<&str>::new()
+    );
     for local in [
         "localhost:1",
         "http://[::1]:9090/",

@@ -19,7 +19,7 @@ struct Entries {
     bytes: usize,
     /// A counter that increases with every access, used to order entries by recency.
     uses: u64,
-    asked: u64,
+    reads: u64,
     hits: u64,
 }
 
@@ -27,18 +27,18 @@ struct Entries {
 struct Entry {
     value: Vec<u8>,
     epoch: u64,
-    used: u64,
+    last_used: u64,
 }
 
 /// A cached value and the cache epoch in which it was valid.
-pub type Kept = (Vec<u8>, u64);
+pub type CachedValue = (Vec<u8>, u64);
 
 impl Cache {
     /// Returns the value for `key`. If its epoch is below `floor`, evicts it and returns `None`.
-    pub fn get(&self, key: &str, floor: u64) -> Option<Kept> {
+    pub fn get(&self, key: &str, floor: u64) -> Option<CachedValue> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         entries.uses += 1;
-        entries.asked += 1;
+        entries.reads += 1;
         let now = entries.uses;
         if entries.by_key.get(key)?.epoch < floor {
             entries.remove(key);
@@ -46,7 +46,7 @@ impl Cache {
         }
         entries.hits += 1;
         let entry = entries.by_key.get_mut(key)?;
-        entry.used = now;
+        entry.last_used = now;
         Some((entry.value.clone(), entry.epoch))
     }
 
@@ -57,7 +57,7 @@ impl Cache {
         if entries
             .by_key
             .get(&key)
-            .is_some_and(|kept| kept.epoch > epoch)
+            .is_some_and(|existing| existing.epoch > epoch)
         {
             return false;
         }
@@ -65,9 +65,19 @@ impl Cache {
         entries.uses += 1;
         entries.bytes += key.len() + value.len();
         let used = entries.uses;
-        entries.by_key.insert(key, Entry { value, epoch, used });
+        entries.by_key.insert(
+            key,
+            Entry {
+                value,
+                epoch,
+                last_used: used,
+            },
+        );
         while entries.bytes > BYTES_MAX {
-            let oldest = entries.by_key.iter().min_by_key(|(_, entry)| entry.used);
+            let oldest = entries
+                .by_key
+                .iter()
+                .min_by_key(|(_, entry)| entry.last_used);
             let Some(oldest) = oldest.map(|(key, _)| key.clone()) else {
                 break;
             };
@@ -79,7 +89,7 @@ impl Cache {
     /// Returns the fraction of reads that were hits.
     pub fn hit_ratio(&self) -> f64 {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.hits as f64 / entries.asked.max(1) as f64
+        entries.hits as f64 / entries.reads.max(1) as f64
     }
 }
 
@@ -96,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_below_its_floor_is_gone_and_an_older_value_replaces_no_newer_one() {
+    fn stale_epochs_are_evicted_and_never_overwrite_newer() {
         let cache = Cache::default();
         assert!(cache.set("row".to_owned(), b"old".to_vec(), 4));
         assert_eq!(cache.get("row", 4), Some((b"old".to_vec(), 4)));
@@ -109,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn it_never_takes_more_than_its_share() {
+    fn evicts_least_recently_used_at_capacity() {
         let cache = Cache::default();
         for number in 0..70 {
             cache.set(format!("{number}"), vec![0; 1 << 20], 1);

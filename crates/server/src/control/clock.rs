@@ -3,8 +3,8 @@
 //! The functions are pure. Their callers read the clocks through `HostClock`, so that tests can
 //! make them jump.
 
-use aegis_updates_core::state_machine::state::Head;
-use aegis_updates_raft::store::{Appended, Moment};
+use aegis_updates_core::state_machine::state::ClusterMeta;
+use aegis_updates_raft::store::{AppendTime, ClockReading};
 
 /// Returns the milliseconds since this host last appended an entry, counting only time during which
 /// it was up.
@@ -12,7 +12,7 @@ use aegis_updates_raft::store::{Appended, Moment};
 /// Within one boot this uses the boot clock, which includes suspend and never jumps. After a reboot
 /// it is the time since boot. Only the wall clock could measure more, and a wall-clock jump must
 /// not look like an outage.
-pub fn idle_ms(newest: &Appended, now: &Moment) -> u64 {
+pub fn idle_ms(newest: &AppendTime, now: &ClockReading) -> u64 {
     if newest.boot_id == now.boot_id {
         return now.boottime_ms.saturating_sub(newest.boottime_ms);
     }
@@ -21,8 +21,8 @@ pub fn idle_ms(newest: &Appended, now: &Moment) -> u64 {
 
 /// Returns the longest interval without evidence of a majority: between two consecutive `signs`, or
 /// from the last one until `now`.
-pub fn silence_ms(signs: &[Appended], now: &Moment) -> Option<u64> {
-    let moment = |sign: &Appended| Moment {
+pub fn longest_outage_ms(signs: &[AppendTime], now: &ClockReading) -> Option<u64> {
+    let moment = |sign: &AppendTime| ClockReading {
         boot_id: sign.boot_id.clone(),
         boottime_ms: sign.boottime_ms,
         wall_ms: now.wall_ms,
@@ -41,20 +41,22 @@ pub fn silence_ms(signs: &[Appended], now: &Moment) -> Option<u64> {
 /// `elapsed_ms` is the time since this member applied its last entry. A frozen member may have
 /// applied that entry only when it resumed, so the time since the last append is used if it is
 /// longer.
-pub fn without_a_majority(
-    head: &Head,
-    newest: Option<&Appended>,
-    now: &Moment,
+pub fn estimate_wall_ms(
+    head: &ClusterMeta,
+    newest: Option<&AppendTime>,
+    now: &ClockReading,
     elapsed_ms: u64,
 ) -> u64 {
-    let told = |newest: &&Appended| newest.boot_id == now.boot_id;
-    let idle_ms = newest.filter(told).map_or(0, |newest| idle_ms(newest, now));
+    let is_same_boot = |newest: &&AppendTime| newest.boot_id == now.boot_id;
+    let idle_ms = newest
+        .filter(is_same_boot)
+        .map_or(0, |newest| idle_ms(newest, now));
     let since_ms = elapsed_ms.max(idle_ms);
     head.clock.wall_ms.saturating_add(since_ms)
 }
 
 /// Returns the wall clock in Unix milliseconds, as stored in the log. Times before 1970 become 0.
-pub fn wall_ms(now: &Moment) -> u64 {
+pub fn wall_ms(now: &ClockReading) -> u64 {
     u64::try_from(now.wall_ms).unwrap_or(0)
 }
 
@@ -62,16 +64,16 @@ pub fn wall_ms(now: &Moment) -> u64 {
 mod tests {
     use super::*;
 
-    fn appended(boot_id: &str, boottime_ms: u64) -> Appended {
-        Appended {
+    fn appended(boot_id: &str, boottime_ms: u64) -> AppendTime {
+        AppendTime {
             index: 7,
             boot_id: boot_id.to_owned(),
             boottime_ms,
         }
     }
 
-    fn moment(boot_id: &str, boottime_ms: u64, wall_ms: i64) -> Moment {
-        Moment {
+    fn moment(boot_id: &str, boottime_ms: u64, wall_ms: i64) -> ClockReading {
+        ClockReading {
             boot_id: boot_id.to_owned(),
             boottime_ms,
             wall_ms,
@@ -79,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_of_the_wall_clock_counts_for_nothing() {
+    fn idle_time_ignores_wall_clock_jumps() {
         for wall_ms in [-1, 5_000, 9_000_000, i64::MAX] {
             let newest = appended("a", 1_000);
             assert_eq!(idle_ms(&newest, &moment("a", 4_000, wall_ms)), 3_000);
@@ -90,16 +92,16 @@ mod tests {
     /// A leader that resumes after being frozen must not stamp entries with the time before the
     /// outage.
     #[test]
-    fn what_was_applied_late_does_not_set_the_time_back() {
-        let mut head = Head::default();
+    fn late_apply_does_not_set_wall_time_back() {
+        let mut head = ClusterMeta::default();
         head.clock.wall_ms = 1_000_000;
         let now = moment("a", 10_000, 0);
-        let stamped = |head: &Head, boot_id, elapsed_ms| {
-            without_a_majority(head, Some(&appended(boot_id, 1_000)), &now, elapsed_ms)
+        let stamped = |head: &ClusterMeta, boot_id, elapsed_ms| {
+            estimate_wall_ms(head, Some(&appended(boot_id, 1_000)), &now, elapsed_ms)
         };
         assert_eq!(stamped(&head, "a", 5), 1_009_000);
         assert_eq!(stamped(&head, "a", 9_500), 1_009_500);
         assert_eq!(stamped(&head, "b", 5), 1_000_005);
-        assert_eq!(without_a_majority(&head, None, &now, 5), 1_000_005);
+        assert_eq!(estimate_wall_ms(&head, None, &now, 5), 1_000_005);
     }
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, SnapshotId};
-use aegis_updates_core::base::packed::USUAL_BYTES;
+use aegis_updates_core::base::packed::INITIAL_CAPACITY;
 use aegis_updates_core::base::{packed, version};
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::state_machine::refusal::Refusal;
@@ -22,8 +22,8 @@ use aegis_updates_raft::fatal::Fatal;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::recent::Recent;
-use super::service::{Fenced, Place};
+use super::recent::JournalBuffer;
+use super::service::{FencedState, JournalCursor};
 use crate::migration::{self, checkpoint};
 
 /// The first byte of a submission's payload, which identifies its encoding. A migration checkpoint
@@ -31,8 +31,8 @@ use crate::migration::{self, checkpoint};
 const LAYOUT: u8 = 1;
 
 /// Applies committed entries to the state in `PublishedState`.
-pub struct Machine {
-    published: Arc<Published>,
+pub struct StateMachine {
+    published: Arc<PublishedState>,
     /// Stops the daemon if an entry cannot be applied or its changes cannot be stored. Continuing
     /// would lose them.
     fatal: Fatal,
@@ -43,39 +43,39 @@ pub struct Machine {
 /// A reader can hold its copy indefinitely. Copies share their rows (see `base::shared`), and
 /// applying an entry copies only the rows that it changes.
 #[derive(Debug)]
-pub struct Published {
+pub struct PublishedState {
     state: RwLock<Arc<State>>,
-    newest: watch::Sender<Newest>,
+    last_applied: watch::Sender<LastApplied>,
     index: watch::Sender<u64>,
-    recent: Mutex<Recent>,
+    recent: Mutex<JournalBuffer>,
     /// This member's digest of the operator-managed state, as of the latest state snapshot's write
     /// fence.
-    found: watch::Sender<Option<Found>>,
-    fenced: Mutex<Option<Fenced>>,
+    snapshot_digest: watch::Sender<Option<SnapshotDigest>>,
+    fenced: Mutex<Option<FencedState>>,
 }
 
 /// A state snapshot's ID, and the digest that this member computed for it.
-pub type Found = (SnapshotId, Digest);
+pub type SnapshotDigest = (SnapshotId, Digest);
 
 /// The index of the last applied entry, and when it was applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Newest {
+pub struct LastApplied {
     pub index: u64,
     pub at: Instant,
 }
 
-impl Machine {
-    pub fn new(fatal: Fatal) -> (Self, Arc<Published>) {
-        let newest = Newest {
+impl StateMachine {
+    pub fn new(fatal: Fatal) -> (Self, Arc<PublishedState>) {
+        let newest = LastApplied {
             index: 0,
             at: Instant::now(),
         };
-        let published = Arc::new(Published {
+        let published = Arc::new(PublishedState {
             state: RwLock::default(),
-            newest: watch::channel(newest).0,
+            last_applied: watch::channel(newest).0,
             index: watch::channel(0).0,
             recent: Mutex::default(),
-            found: watch::channel(None).0,
+            snapshot_digest: watch::channel(None).0,
             fenced: Mutex::default(),
         });
         let machine = Self {
@@ -86,7 +86,7 @@ impl Machine {
     }
 }
 
-impl Published {
+impl PublishedState {
     pub fn state(&self) -> Arc<State> {
         self.state
             .read()
@@ -95,8 +95,8 @@ impl Published {
     }
 
     /// Returns a receiver that is notified after each batch of applied entries.
-    pub fn watch(&self) -> watch::Receiver<Newest> {
-        self.newest.subscribe()
+    pub fn watch(&self) -> watch::Receiver<LastApplied> {
+        self.last_applied.subscribe()
     }
 
     /// Like `watch`, but carries only the applied index.
@@ -104,27 +104,27 @@ impl Published {
         self.index.subscribe()
     }
 
-    pub fn watch_found(&self) -> watch::Receiver<Option<Found>> {
-        self.found.subscribe()
+    pub fn watch_snapshot_digest(&self) -> watch::Receiver<Option<SnapshotDigest>> {
+        self.snapshot_digest.subscribe()
     }
 
-    pub fn fenced(&self) -> Option<Fenced> {
+    pub fn fenced(&self) -> Option<FencedState> {
         let fenced = self.fenced.lock().unwrap_or_else(PoisonError::into_inner);
         fenced.clone()
     }
 
-    pub fn newest(&self) -> Newest {
-        *self.newest.borrow()
+    pub fn last_applied(&self) -> LastApplied {
+        *self.last_applied.borrow()
     }
 
     /// Returns the journal records after `after`, oldest first, or `None` if some are no longer in
     /// memory.
-    pub fn recent(&self, after: Place, limit: usize) -> Option<Vec<Arc<Record>>> {
+    pub fn recent(&self, after: JournalCursor, limit: usize) -> Option<Vec<Arc<Record>>> {
         let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         recent.after(after, limit)
     }
 
-    fn remember(&self, records: Vec<Record>) {
+    fn buffer_records(&self, records: Vec<Record>) {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         recent.add(records);
     }
@@ -132,30 +132,30 @@ impl Published {
     fn replace(&self, state: State) {
         let index = state.head.applied;
         *self.recent.lock().unwrap_or_else(PoisonError::into_inner) =
-            Recent::after_entry(state.head.journal.last_index);
+            JournalBuffer::after_entry(state.head.journal.last_index);
         *self.state.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(state);
-        self.note(index);
+        self.set_last_applied(index);
         self.wake();
     }
 
     /// Updates the last applied entry without waking any watcher.
-    fn note(&self, index: u64) {
+    fn set_last_applied(&self, index: u64) {
         let at = Instant::now();
-        self.newest.send_if_modified(|newest| {
-            *newest = Newest { index, at };
+        self.last_applied.send_if_modified(|newest| {
+            *newest = LastApplied { index, at };
             false
         });
     }
 
     fn wake(&self) {
-        self.newest.send_modify(|_| {});
-        self.index.send_replace(self.newest().index);
+        self.last_applied.send_modify(|_| {});
+        self.index.send_replace(self.last_applied().index);
     }
 }
 
-impl Machine {
+impl StateMachine {
     /// Applies the checkpoint that ends a migration.
-    fn adopt(&self, position: Position, payload: &[u8]) -> Applied {
+    fn apply_checkpoint(&self, position: Position, payload: &[u8]) -> Applied {
         let mut state = State::clone(&self.published.state());
         match checkpoint::apply(&mut state, position, payload) {
             Ok(applied) => {
@@ -171,7 +171,7 @@ impl Machine {
 
     /// If the entry at `index` raised a write fence, captures the state and its digest for the
     /// state snapshot. This must happen immediately, because the next entry can change the state.
-    fn look(&self, state: &State, index: u64) {
+    fn capture_snapshot(&self, state: &State, index: u64) {
         if let Some(id) = snapshots::begun_at(state, index) {
             let fenced = Some((id, Arc::new(state.clone())));
             *self
@@ -180,14 +180,18 @@ impl Machine {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner) = fenced;
             match records::digest(state) {
-                Ok(digest) => drop(self.published.found.send_replace(Some((id, digest)))),
+                Ok(digest) => drop(
+                    self.published
+                        .snapshot_digest
+                        .send_replace(Some((id, digest))),
+                ),
                 Err(error) => self.fatal.trip(error),
             }
         }
     }
 }
 
-impl Application for Machine {
+impl Application for StateMachine {
     fn apply(&mut self, entry: &EntryContext, payload: &[u8]) -> Applied {
         if self.fatal.reason().is_some() {
             return Applied::default();
@@ -198,7 +202,7 @@ impl Application for Machine {
             leader: MemberId(entry.leader),
         };
         if checkpoint::is_checkpoint(payload) {
-            return self.adopt(position, payload);
+            return self.apply_checkpoint(position, payload);
         }
         let mut published = self
             .published
@@ -235,18 +239,18 @@ impl Application for Machine {
                 }
             }
         };
-        self.look(state, entry.index);
+        self.capture_snapshot(state, entry.index);
         let rows = facts.iter().map(journal_row).collect();
         let first = state.head.journal.pruned + 1;
         let journal_from = (first > pruned + 1).then(|| Record::key(first, 0));
         // Publish the journal records before the state. A reader that sees a finished plan expects
         // to find the records of its completion.
-        self.published.remember(facts);
-        self.published.note(entry.index);
+        self.published.buffer_records(facts);
+        self.published.set_last_applied(entry.index);
         Applied {
             reply,
             rows,
-            journal_from,
+            journal_prune_before: journal_from,
             journal_truncate: None,
         }
     }
@@ -261,7 +265,7 @@ impl Application for Machine {
             .write()
             .unwrap_or_else(PoisonError::into_inner);
         let state = Arc::make_mut(&mut published);
-        let changed = image::changed(state).unwrap_or_else(|error| {
+        let changed = image::take_changed_rows(state).unwrap_or_else(|error| {
             self.fatal.trip(error);
             Vec::new()
         });
@@ -305,7 +309,7 @@ fn apply_payload(
 }
 
 fn journal_row(record: &Record) -> Row {
-    let mut value = Vec::with_capacity(USUAL_BYTES);
+    let mut value = Vec::with_capacity(INITIAL_CAPACITY);
     // Serialization cannot fail, because a record is plain data with string keys. If it did, the
     // row would still occupy its position.
     let _ = serde_json::to_writer(&mut value, record);
@@ -318,7 +322,7 @@ fn journal_row(record: &Record) -> Row {
 
 /// Encodes a submission as the payload of a log entry.
 pub fn encode_submission(submission: &Submission) -> Result<Vec<u8>, rmp_serde::encode::Error> {
-    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
     bytes.push(LAYOUT);
     rmp_serde::encode::write_named(&mut bytes, submission)?;
     Ok(bytes)
@@ -390,7 +394,7 @@ mod tests {
         }
     }
 
-    fn formed() -> State {
+    fn formed_state() -> State {
         let mut state = State::default();
         state.head.cluster = Some(Cluster {
             id: "c".to_owned(),
@@ -407,18 +411,18 @@ mod tests {
         state
     }
 
-    fn restored(state: &State) -> Result<(Machine, Arc<Published>, Fatal), RestoreError> {
+    fn restored(state: &State) -> Result<(StateMachine, Arc<PublishedState>, Fatal), RestoreError> {
         let fatal = Fatal::new(|_| {});
-        let (mut machine, published) = Machine::new(fatal.clone());
-        let rows = image::all(state).unwrap();
+        let (mut machine, published) = StateMachine::new(fatal.clone());
+        let rows = image::all_rows(state).unwrap();
         machine.restore(&mut rows.into_iter().map(Ok))?;
         Ok((machine, published, fatal))
     }
 
     /// Asserts that the entry is fatal: neither it nor the next entry is applied, and no rows are
     /// written.
-    fn stops_at(bytes: &[u8]) {
-        let (mut machine, published, fatal) = restored(&formed()).unwrap();
+    fn assert_fatal_entry(bytes: &[u8]) {
+        let (mut machine, published, fatal) = restored(&formed_state()).unwrap();
         assert_eq!(machine.apply(&entry(7), bytes), Applied::default());
         let reason = fatal.reason().unwrap();
         assert!(reason.starts_with("entry 7: "), "{reason}");
@@ -427,10 +431,10 @@ mod tests {
         let tick = encode_submission(&tick).unwrap();
         assert_eq!(machine.apply(&entry(8), &tick), Applied::default());
         assert_eq!(machine.take_rows(), []);
-        assert_eq!(published.newest().index, 0);
+        assert_eq!(published.last_applied().index, 0);
     }
 
-    fn creates_token(number: u64) -> Vec<u8> {
+    fn create_token_entry(number: u64) -> Vec<u8> {
         let create = submission(Command::CreateToken(CreateToken {
             id: format!("token-{number}"),
             hash: Digest::of(&number.to_be_bytes()),
@@ -443,33 +447,33 @@ mod tests {
 
     /// Otherwise a single client that waits for a plan would make every entry copy the whole state.
     #[test]
-    fn a_reader_that_keeps_its_state_makes_an_entry_copy_only_what_it_changes() {
-        let (mut machine, published, fatal) = restored(&formed()).unwrap();
+    fn apply_copies_only_changed_rows_while_state_is_held() {
+        let (mut machine, published, fatal) = restored(&formed_state()).unwrap();
         for number in 1..=1_000 {
-            machine.apply(&entry(number), &creates_token(number));
+            machine.apply(&entry(number), &create_token_entry(number));
         }
-        let kept = published.state();
-        machine.apply(&entry(1_001), &creates_token(1_001));
+        let held = published.state();
+        machine.apply(&entry(1_001), &create_token_entry(1_001));
         let now = published.state();
-        assert_eq!((kept.tokens.len(), now.tokens.len()), (1_000, 1_001));
+        assert_eq!((held.tokens.len(), now.tokens.len()), (1_000, 1_001));
         assert_eq!(fatal.reason(), None);
-        let copied = |id: &&String| !std::ptr::eq(&kept.tokens[*id], &now.tokens[*id]);
-        assert_eq!(kept.tokens.keys().filter(copied).count(), 0, "rows copied");
+        let copied = |id: &&String| !std::ptr::eq(&held.tokens[*id], &now.tokens[*id]);
+        assert_eq!(held.tokens.keys().filter(copied).count(), 0, "rows copied");
     }
 
     #[test]
-    fn an_entry_of_a_kind_that_is_not_known_stops_the_member() {
+    fn unknown_entry_stops_the_member() {
         let known = submission(Command::Tick(Tick { previous_ms: 1 }));
         let mut newer = serde_json::to_value(&known).unwrap();
         newer["command"] = json!({ "Annex": { "where": "there" } });
         let mut bytes = vec![LAYOUT];
         rmp_serde::encode::write_named(&mut bytes, &newer).unwrap();
-        stops_at(&bytes);
-        stops_at(&[u8::MAX, 1, 2, 3]);
+        assert_fatal_entry(&bytes);
+        assert_fatal_entry(&[u8::MAX, 1, 2, 3]);
     }
 
     #[test]
-    fn a_field_that_is_not_known_is_passed_over() {
+    fn unknown_field_is_ignored() {
         let known = submission(Command::Tick(Tick { previous_ms: 1 }));
         let mut newer = serde_json::to_value(&known).unwrap();
         newer["command"]["Tick"]["beat"] = json!(3);
@@ -479,28 +483,28 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_version_that_is_not_supported_is_not_entered() {
+    fn raising_to_unsupported_version_stops_the_member() {
         let raise = RaiseVersion {
             to: Some(NEWER),
             supported: BTreeMap::new(),
         };
         let raise = submission(Command::RaiseVersion(raise));
-        stops_at(&encode_submission(&raise).unwrap());
+        assert_fatal_entry(&encode_submission(&raise).unwrap());
     }
 
     #[test]
-    fn a_store_of_a_version_that_is_not_supported_is_refused() {
-        let mut state = formed();
+    fn restore_rejects_unsupported_version() {
+        let mut state = formed_state();
         state.head.version = NEWER;
         let refused = restored(&state).map(drop).unwrap_err();
-        let words = format!("the cluster is at version {NEWER}");
-        assert!(refused.0.contains(&words), "{refused}");
+        let expected = format!("the cluster is at version {NEWER}");
+        assert!(refused.0.contains(&expected), "{refused}");
         assert!(refused.0.ends_with("start the newer daemon"), "{refused}");
     }
 
     #[test]
-    fn a_store_from_before_there_were_versions_is_at_the_first() {
-        let state = formed();
+    fn missing_version_defaults_to_first() {
+        let state = formed_state();
         let mut head = serde_json::to_value(&state.head).unwrap();
         head.as_object_mut().unwrap().remove("version");
         let row = (b"head".to_vec(), rmp_serde::to_vec_named(&head).unwrap());

@@ -10,46 +10,46 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_api::member::Order;
-use aegis_updates_core::base::duration::told;
+use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::text::few;
-use aegis_updates_core::decision::waiting::purpose;
+use aegis_updates_core::base::text::format_names;
+use aegis_updates_core::decision::waiting::describe_plan;
 use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::journal::record::{Record, who};
-use aegis_updates_core::journal::words::{became, because};
+use aegis_updates_core::journal::record::{Record, actor_name};
+use aegis_updates_core::journal::words::{detail_suffix, status_verb};
 use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::state_machine::commands::KeepNotified;
+use aegis_updates_core::state_machine::commands::RecordNotified;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_host::program;
-use aegis_updates_http_client::{Trust, builder, cause};
+use aegis_updates_http_client::{TlsTrust, builder, root_cause};
 use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::member_service::MemberService;
-use super::service::{Place, Service as _};
+use super::service::{JournalCursor, Service as _};
 
 /// How often the journal is checked for new records.
-const LAP: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The poll interval until the first cursor is recorded. Events before that cursor are never sent,
 /// so a longer interval could miss a plan that starts right away.
-const FIRST_LAP: Duration = Duration::from_millis(50);
-const PAGE: usize = 256;
+const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const PAGE_SIZE: usize = 256;
 /// The time limit for the webhook request, and for the command.
-const LIMIT: Duration = Duration::from_secs(20);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Events older than this are dropped, because they are no longer worth alerting on.
 const STALE_MS: u64 = 24 * 3_600_000;
 /// The header with the timestamp and the signature, a hex-encoded HMAC-SHA256 of `TIME.BODY`.
-const SIGNATURE: &str = "x-aegis-updates-signature";
+const SIGNATURE_HEADER: &str = "x-aegis-updates-signature";
 
 /// The `[notify]` section of the configuration. It must be the same on every host, because any host
 /// can become the leader. It involves secrets, so it is not replicated through the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Notify {
+pub struct NotifyConfig {
     /// A file that contains the webhook URL.
     pub url_file: Option<PathBuf>,
     /// A file that contains the key for signing webhook requests.
@@ -76,18 +76,22 @@ pub struct Message {
 }
 
 /// Delivers notifications while this member is the leader, until `stop` changes.
-pub async fn run(service: Arc<MemberService>, whom: Notify, mut stop: watch::Receiver<bool>) {
-    if whom == Notify::default() {
+pub async fn run(
+    service: Arc<MemberService>,
+    config: NotifyConfig,
+    mut stop: watch::Receiver<bool>,
+) {
+    if config == NotifyConfig::default() {
         return;
     }
     loop {
         tokio::select! {
             _ = stop.changed() => return,
-            () = tell_what_is_new(&service, &whom) => {}
+            () = deliver_pending(&service, &config) => {}
         }
         let pause = match service.replica().state().head.notified {
-            Some(_) => LAP,
-            None => FIRST_LAP,
+            Some(_) => POLL_INTERVAL,
+            None => INITIAL_POLL_INTERVAL,
         };
         tokio::select! {
             _ = stop.changed() => return,
@@ -97,7 +101,7 @@ pub async fn run(service: Arc<MemberService>, whom: Notify, mut stop: watch::Rec
 }
 
 /// Delivers the events in the next page of the journal.
-async fn tell_what_is_new(service: &MemberService, whom: &Notify) {
+async fn deliver_pending(service: &MemberService, config: &NotifyConfig) {
     let replica = service.replica();
     let leads = || replica.opened_term().is_some();
     if !leads() {
@@ -106,39 +110,39 @@ async fn tell_what_is_new(service: &MemberService, whom: &Notify) {
     let state = replica.state();
     // Notifications were just enabled. Start at the current entry and do not replay the history.
     let Some(from) = state.head.notified else {
-        return note(service, (state.head.applied, 0)).await;
+        return save_cursor(service, (state.head.applied, 0)).await;
     };
-    let Ok(records) = service.journal(Order::Oldest, Some(from), PAGE).await else {
+    let Ok(records) = service.journal(Order::Oldest, Some(from), PAGE_SIZE).await else {
         return;
     };
     for record in &records {
-        let place = (record.index, record.ordinal);
+        let cursor = (record.index, record.ordinal);
         if let Some(message) = message(&state, record) {
             let is_fresh = || service.wall_ms().saturating_sub(record.wall_ms) < STALE_MS;
-            let mut pause = LAP;
+            let mut pause = POLL_INTERVAL;
             while is_fresh()
-                && let Err(why) = whom.tell(&message, service.wall_ms() / 1_000).await
+                && let Err(why) = config.deliver(&message, service.wall_ms() / 1_000).await
             {
                 tracing::warn!(%why, event = message.event, "failed to deliver a notification; retrying");
                 sleep(pause).await;
-                pause = PAUSE_MAX.min(pause * 2);
+                pause = RETRY_DELAY_MAX.min(pause * 2);
                 if !leads() {
                     return;
                 }
             }
-            note(service, place).await;
+            save_cursor(service, cursor).await;
         }
     }
     // Move past a full page even if it had no events, so that it is not read again.
-    if let Some(last) = records.last().filter(|_| records.len() == PAGE) {
-        note(service, (last.index, last.ordinal)).await;
+    if let Some(last) = records.last().filter(|_| records.len() == PAGE_SIZE) {
+        save_cursor(service, (last.index, last.ordinal)).await;
     }
 }
 
-async fn note(service: &MemberService, place: Place) {
+async fn save_cursor(service: &MemberService, cursor: JournalCursor) {
     let replica = service.replica();
-    let kept = replica.submit(replica.own(KeepNotified { place }.into()));
-    if let Err(why) = kept.await {
+    let submitted = replica.submit(replica.member_request(RecordNotified { place: cursor }.into()));
+    if let Err(why) = submitted.await {
         tracing::debug!(%why, "failed to record notification progress; notifications may be sent again");
     }
 }
@@ -176,14 +180,14 @@ pub fn message(state: &State, record: &Record) -> Option<Message> {
                 "{} ({}) {}{}",
                 subject(plan),
                 plan.id,
-                became(from, to),
-                because(detail)
+                status_verb(from, to),
+                detail_suffix(detail)
             )
         }
         (other, _) => other.sentence()?,
     };
     let cost = plan.filter(|_| event != "plan_began");
-    let cost = cost.and_then(|plan| cost_until_now(state, plan));
+    let cost = cost.and_then(|plan| describe_impact(state, plan));
     let cluster = state.head.cluster.as_ref();
     Some(Message {
         id: format!("{}.{}", record.index, record.ordinal),
@@ -191,7 +195,7 @@ pub fn message(state: &State, record: &Record) -> Option<Message> {
         event,
         at_unix_ms: record.wall_ms,
         text,
-        by: who(&record.actor).to_owned(),
+        by: actor_name(&record.actor).to_owned(),
         reason: record.reason.clone(),
         cost,
         help,
@@ -201,51 +205,59 @@ pub fn message(state: &State, record: &Record) -> Option<Message> {
 fn subject(plan: &Plan) -> String {
     let names: Vec<&str> = plan.nodes.keys().map(NodeName::as_str).collect();
     match plan.kind {
-        Kind::Update | Kind::Rollback => purpose(plan),
-        Kind::Restart | Kind::Drain => format!("{} of {}", purpose(plan), few(&names)),
+        Kind::Update | Kind::Rollback => describe_plan(plan),
+        Kind::Restart | Kind::Drain => {
+            format!("{} of {}", describe_plan(plan), format_names(&names))
+        }
     }
 }
 
-fn cost_until_now(state: &State, plan: &Plan) -> Option<String> {
+fn describe_impact(state: &State, plan: &Plan) -> Option<String> {
     let mut plan = plan.clone();
     // Include nodes that are still out of rotation, which the plan has not counted yet.
     if !plan.status.is_final() {
-        plan.end_count(state.run_ms());
+        plan.finalize_cost(state.run_ms());
     }
-    let (most, longest) = (plan.cost.away_most, told(plan.cost.away_longest_ms));
+    let (most, longest) = (
+        plan.cost.away_most,
+        format_duration(plan.cost.away_longest_ms),
+    );
     let all = state.nodes.len();
     (most > 0).then(|| {
         format!("out of rotation: up to {most} of {all} nodes at a time, for at most {longest}")
     })
 }
 
-impl Notify {
-    async fn tell(&self, message: &Message, unix_s: u64) -> Result<(), String> {
+impl NotifyConfig {
+    async fn deliver(&self, message: &Message, unix_s: u64) -> Result<(), String> {
         let body = serde_json::to_string(message).map_err(|error| error.to_string())?;
         if let Some(file) = &self.url_file {
-            self.post(&read(file).await?, &body, unix_s).await?;
+            self.post(&read_trimmed(file).await?, &body, unix_s).await?;
         }
-        let given = program::run(&self.command, "", &body, LIMIT).await;
-        given.map_err(|error| error.to_string())
+        let result = program::run(&self.command, "", &body, DELIVERY_TIMEOUT).await;
+        result.map_err(|error| error.to_string())
     }
 
     async fn post(&self, url: &str, body: &str, unix_s: u64) -> Result<(), String> {
-        let client = builder(Trust::System).redirect(reqwest::redirect::Policy::none());
+        let client = builder(TlsTrust::System).redirect(reqwest::redirect::Policy::none());
         let client = client
-            .timeout(LIMIT)
+            .timeout(DELIVERY_TIMEOUT)
             .build()
-            .map_err(|error| cause(&error))?;
+            .map_err(|error| root_cause(&error))?;
         let mut request = client.post(url).header("content-type", "application/json");
         if let Some(file) = &self.secret_file {
-            request = request.header(SIGNATURE, signature(&read(file).await?, unix_s, body));
+            request = request.header(
+                SIGNATURE_HEADER,
+                signature(&read_trimmed(file).await?, unix_s, body),
+            );
         }
         // The URL can contain a secret, so it is removed from errors.
-        let answer = request.body(body.to_owned()).send().await;
-        let answer = answer.map_err(|error| cause(&error.without_url()))?;
-        if answer.status().is_success() {
+        let response = request.body(body.to_owned()).send().await;
+        let response = response.map_err(|error| root_cause(&error.without_url()))?;
+        if response.status().is_success() {
             Ok(())
         } else {
-            Err(format!("the webhook returned {}", answer.status()))
+            Err(format!("the webhook returned {}", response.status()))
         }
     }
 }
@@ -257,7 +269,7 @@ pub fn signature(secret: &str, unix_s: u64, body: &str) -> String {
     format!("t={unix_s},v1={}", hex::encode(tag))
 }
 
-async fn read(file: &PathBuf) -> Result<String, String> {
+async fn read_trimmed(file: &PathBuf) -> Result<String, String> {
     let text = tokio::fs::read_to_string(file).await;
     let text = text.map_err(|error| format!("failed to read {}: {error}", file.display()))?;
     Ok(text.trim().to_owned())
@@ -269,7 +281,7 @@ mod tests {
 
     /// The expected value is from `printf '1700000000.{}' | openssl dgst -sha256 -hmac secret`.
     #[test]
-    fn whoever_has_the_secret_can_check_the_signature() {
+    fn signature_matches_openssl() {
         assert_eq!(
             signature("secret", 1_700_000_000, "{}"),
             "t=1700000000,v1=b8569b78799ff9e3cbff0fc2d63a33a2b57f3282abd07c37ae5e8e7d79a5f163"

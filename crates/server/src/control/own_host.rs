@@ -12,37 +12,37 @@ use aegis_updates_core::base::limits::ISOLATED_AFTER;
 use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::observation::Observation;
 use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::Applied;
-use aegis_updates_core::plans::spec::{Release, Until};
+use aegis_updates_core::host_machine::AppliedState;
+use aegis_updates_core::plans::spec::{DrainExpiry, Release};
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::commands::release::roll_newest;
 use aegis_updates_host::adapter::Peer;
 use aegis_updates_host::binary::fetch::shared;
 use aegis_updates_host::binary::fetch::shared::Piece;
-use aegis_updates_host::link::{Link, ProposalError};
+use aegis_updates_host::link::{ClusterLink, ProposalError};
 use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::member_service::MemberService;
 use super::peers::client;
-use super::peers::wire::{PermitRequest, PieceAsk};
+use super::peers::wire::{ChunkRequest, PermitRequest};
 use super::service::{Service, WriteError};
 
 /// Connects the agent of `node` to the member in the same daemon.
-pub struct OwnHost {
+pub struct AgentLink {
     pub member_service: Arc<MemberService>,
     pub node: NodeName,
 }
 
-impl Link for OwnHost {
-    fn applied(&self) -> Option<Applied> {
+impl ClusterLink for AgentLink {
+    fn applied(&self) -> Option<AppliedState> {
         let state = self.member_service.replica().state();
         let node = state.nodes.get(&self.node)?;
         let intent = node.intent.as_ref();
         let plan = intent.and_then(|intent| state.plans.get(&intent.plan));
         // Run time stands still without commits, so an isolated host uses its own wall clock.
-        let is_over = |until: Until| {
+        let has_expired = |until: DrainExpiry| {
             if self.contact_age() < ISOLATED_AFTER.as_duration() {
                 until.run_ms <= state.run_ms()
             } else {
@@ -50,7 +50,11 @@ impl Link for OwnHost {
             }
         };
         let until = plan.and_then(|plan| plan.until);
-        Some(Applied::of(node, plan, until.is_some_and(is_over)))
+        Some(AppliedState::for_node(
+            node,
+            plan,
+            until.is_some_and(has_expired),
+        ))
     }
 
     fn changes(&self) -> watch::Receiver<u64> {
@@ -82,36 +86,36 @@ impl Link for OwnHost {
         (repository, state.head.clock.wall_ms)
     }
 
-    fn awaited(&self) -> Option<Release> {
+    fn upcoming_release(&self) -> Option<Release> {
         let state = self.member_service.replica().state();
         roll_newest::awaited(&state).cloned()
     }
 
-    fn sender(&self, left_out: &[NodeName]) -> Option<NodeName> {
+    fn choose_source_peer(&self, excluded: &[NodeName]) -> Option<NodeName> {
         let state = self.member_service.replica().state();
         let intent = state.nodes.get(&self.node)?.intent.as_ref();
         let plan = intent.and_then(|intent| state.plans.get(&intent.plan));
-        let mut nodes: Vec<&NodeName> = match plan.filter(|plan| plan.status.is_live()) {
+        let mut nodes: Vec<&NodeName> = match plan.filter(|plan| plan.status.is_active()) {
             Some(plan) => plan.nodes.keys().collect(),
             None => state.nodes.keys().collect(),
         };
-        nodes.retain(|name| !left_out.contains(name));
+        nodes.retain(|name| !excluded.contains(name));
         shared::sender(&nodes, &self.node).cloned()
     }
 
-    fn piece(
+    fn fetch_piece(
         &self,
-        of: &NodeName,
+        node_name: &NodeName,
         sha256: Digest,
         offset: u64,
     ) -> BoxFuture<'_, Result<Piece, String>> {
         let replica = self.member_service.replica();
-        let member = replica.state().nodes.get(of).map(|node| node.member);
-        let absent = format!("{of} is no longer a member of the cluster");
+        let member = replica.state().nodes.get(node_name).map(|node| node.member);
+        let absent = format!("{node_name} is no longer a member of the cluster");
         Box::pin(async move {
             let peers = replica.member().peer_client();
-            let ask = PieceAsk { sha256, offset };
-            client::piece(&peers, member.ok_or(absent)?, &ask).await
+            let request = ChunkRequest { sha256, offset };
+            client::fetch_chunk(&peers, member.ok_or(absent)?, &request).await
         })
     }
 
@@ -119,7 +123,7 @@ impl Link for OwnHost {
         self.member_service.replica().commit_age()
     }
 
-    fn observe(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>> {
+    fn send_report(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>> {
         Box::pin(
             self.member_service
                 .observe(observation)
@@ -127,16 +131,16 @@ impl Link for OwnHost {
         )
     }
 
-    fn permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>> {
+    fn request_permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>> {
         let node = self.node.clone();
         Box::pin(
             self.member_service
-                .ask_permit(PermitRequest { node, permit })
+                .request_permit(PermitRequest { node, permit })
                 .map_err(proposal_error),
         )
     }
 
-    fn sample(&self, sample: Sample) -> BoxFuture<'_, ()> {
+    fn send_sample(&self, sample: Sample) -> BoxFuture<'_, ()> {
         Box::pin(self.member_service.send_sample(self.node.clone(), sample))
     }
 }
@@ -160,7 +164,7 @@ mod tests {
     use super::host_and_port;
 
     #[test]
-    fn an_address_is_cut_to_host_and_port() {
+    fn host_and_port_strips_scheme_and_path() {
         for address in [
             "http://10.0.0.1:9090",
             "https://10.0.0.1:9090/x",

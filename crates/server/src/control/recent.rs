@@ -6,24 +6,24 @@ use std::sync::Arc;
 
 use aegis_updates_core::journal::record::Record;
 
-use super::service::Place;
+use super::service::JournalCursor;
 
 /// Covers several seconds on the busiest cluster, in a few hundred kilobytes.
 const RECORDS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
-pub struct Recent {
+pub struct JournalBuffer {
     records: VecDeque<Arc<Record>>,
     /// The buffer holds every record after this position.
-    before: Place,
+    starts_after: JournalCursor,
 }
 
-impl Recent {
+impl JournalBuffer {
     /// Creates an empty buffer for the records that follow the log entry at `index`.
     pub const fn after_entry(index: u64) -> Self {
         Self {
             records: VecDeque::new(),
-            before: (index, u32::MAX),
+            starts_after: (index, u32::MAX),
         }
     }
 
@@ -31,24 +31,24 @@ impl Recent {
         self.records.extend(records.into_iter().map(Arc::new));
         while self.records.len() > RECORDS_MAX {
             if let Some(oldest) = self.records.pop_front() {
-                self.before = place(&oldest);
+                self.starts_after = cursor(&oldest);
             }
         }
     }
 
     /// Returns up to `limit` records after `after`, oldest first, or `None` if the buffer does not
     /// reach back that far.
-    pub fn after(&self, after: Place, limit: usize) -> Option<Vec<Arc<Record>>> {
-        if after < self.before {
+    pub fn after(&self, after: JournalCursor, limit: usize) -> Option<Vec<Arc<Record>>> {
+        if after < self.starts_after {
             return None;
         }
-        let known = self
+        let skipped = self
             .records
-            .partition_point(|record| place(record) <= after);
+            .partition_point(|record| cursor(record) <= after);
         Some(
             self.records
                 .iter()
-                .skip(known)
+                .skip(skipped)
                 .take(limit)
                 .cloned()
                 .collect(),
@@ -56,7 +56,7 @@ impl Recent {
     }
 }
 
-fn place(record: &Record) -> Place {
+fn cursor(record: &Record) -> JournalCursor {
     (record.index, record.ordinal)
 }
 
@@ -83,11 +83,11 @@ mod tests {
     }
 
     #[test]
-    fn it_gives_what_follows_a_place_or_says_that_it_cannot() {
-        let mut recent = Recent::after_entry(10);
+    fn after_returns_records_only_within_the_buffer() {
+        let mut recent = JournalBuffer::after_entry(10);
         recent.add(vec![record(12), record(15)]);
-        let after = |recent: &Recent, place, limit| {
-            let found = recent.after(place, limit)?;
+        let after = |recent: &JournalBuffer, cursor, limit| {
+            let found = recent.after(cursor, limit)?;
             Some(found.iter().map(|record| record.index).collect::<Vec<_>>())
         };
         assert_eq!(after(&recent, (10, 0), 9), None, "there may be a (10, 1)");

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::decision::decide::decide;
-use aegis_updates_core::fleet::view::{ClusterView, Heard};
-use aegis_updates_core::state_machine::commands::{Command, FailHandoff};
+use aegis_updates_core::fleet::view::{ClusterView, Liveness};
+use aegis_updates_core::state_machine::commands::{Command, RecordHandoffFailure};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_raft::view::Role;
 use futures_util::future::BoxFuture;
@@ -19,19 +19,19 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::evidence::Evidence;
+use super::evidence::SampleStore;
 use super::replica::Replica;
 use super::service::WriteError;
 use super::term::{self, PROPOSAL_TIMEOUT};
 
 /// The longest wait while a plan is active. Samples age without an event, so the loop must poll.
-const LAP_MAX: Duration = Duration::from_millis(200);
+const ACTIVE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest wait on a follower or without an active plan, when every urgent change produces an
 /// event.
-const LAP_IDLE: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after an iteration, so that a burst of samples and entries is handled at once.
-const LAP_MIN: Duration = Duration::from_millis(10);
-const REST_PER_LOOK: u32 = 10;
+const DEBOUNCE: Duration = Duration::from_millis(10);
+const PAUSE_FACTOR: u32 = 10;
 /// How long to wait for a leadership transfer. openraft cannot abort one, but it resolves within a
 /// few election timeouts.
 pub const HANDOFF_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,34 +42,38 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub type Probe = Arc<dyn Fn(String) -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// Runs the loop until `stop` changes. Does nothing while this member is not the leader.
-pub async fn run(replica: Replica, evidence: Arc<Evidence>, mut stop: watch::Receiver<bool>) {
+pub async fn run(replica: Replica, evidence: Arc<SampleStore>, mut stop: watch::Receiver<bool>) {
     let mut applied = replica.published().watch();
     let mut progress = replica.member().watch();
     loop {
         let deciding = replica.opened_term().is_some() && replica.state().live_plan().is_some();
-        let lap_max = if deciding { LAP_MAX } else { LAP_IDLE };
+        let poll_interval = if deciding {
+            ACTIVE_POLL_INTERVAL
+        } else {
+            IDLE_POLL_INTERVAL
+        };
         tokio::select! {
             _ = stop.changed() => return,
             changed = applied.changed() => if changed.is_err() { return },
             changed = progress.changed() => if changed.is_err() { return },
-            () = evidence.arrival() => {}
-            () = sleep(lap_max) => {}
+            () = evidence.wait_for_sample() => {}
+            () = sleep(poll_interval) => {}
         }
-        let last_lap = loop {
-            let began = Instant::now();
+        let last_duration = loop {
+            let started = Instant::now();
             let more = tokio::select! {
                 _ = stop.changed() => return,
-                more = lap(&replica, &evidence) => more,
+                more = reconcile_once(&replica, &evidence) => more,
             };
             if !more {
-                break began.elapsed();
+                break started.elapsed();
             }
         };
         // While a plan is active, a fast iteration is followed by a proportionally short pause.
         sleep(if deciding {
-            LAP_MIN.min(last_lap * REST_PER_LOOK)
+            DEBOUNCE.min(last_duration * PAUSE_FACTOR)
         } else {
-            LAP_MIN
+            DEBOUNCE
         })
         .await;
     }
@@ -77,13 +81,13 @@ pub async fn run(replica: Replica, evidence: Arc<Evidence>, mut stop: watch::Rec
 
 /// Makes one decision. Returns `true` if it was committed, because the new state may need another
 /// immediately.
-async fn lap(replica: &Replica, evidence: &Evidence) -> bool {
+async fn reconcile_once(replica: &Replica, evidence: &SampleStore) -> bool {
     if replica.member().progress().role != Role::Leader || !term::open(replica).await {
         return false;
     }
     let state = replica.state();
     let view = evidence.view(&state, &replica.consensus());
-    if !view.leads {
+    if !view.is_leader {
         return false;
     }
     let decision = decide(&state, &view);
@@ -92,7 +96,7 @@ async fn lap(replica: &Replica, evidence: &Evidence) -> bool {
         return propose(replica, view.term, command).await;
     }
     if let Some(target) = decision.handoff {
-        hand_over(replica, view.term, target).await;
+        transfer_leadership(replica, view.term, target).await;
     }
     false
 }
@@ -102,7 +106,7 @@ async fn propose(replica: &Replica, term: u64, command: Command) -> bool {
     let what = name_of(&command);
     let deadline = Instant::now() + PROPOSAL_TIMEOUT;
     match replica
-        .propose_in(term, replica.own(command), deadline)
+        .propose_in_term(term, replica.member_request(command), deadline)
         .await
     {
         Ok(written) => {
@@ -126,7 +130,7 @@ fn name_of(command: &Command) -> String {
     name.unwrap_or_default().to_owned()
 }
 
-async fn hand_over(replica: &Replica, term: u64, target: MemberId) {
+async fn transfer_leadership(replica: &Replica, term: u64, target: MemberId) {
     match replica
         .member()
         .transfer_leader(target.0, HANDOFF_TIMEOUT)
@@ -135,7 +139,7 @@ async fn hand_over(replica: &Replica, term: u64, target: MemberId) {
         Ok(new_term) => tracing::info!(%target, new_term, "transferred leadership"),
         Err(error) => {
             tracing::warn!(%target, %error, "failed to transfer leadership");
-            let failed = Command::FailHandoff(FailHandoff {
+            let failed = Command::RecordHandoffFailure(RecordHandoffFailure {
                 target: Some(target),
                 reason: error.to_string(),
             });
@@ -146,9 +150,9 @@ async fn hand_over(replica: &Replica, term: u64, target: MemberId) {
 
 /// Probes the databases of unreachable hosts from the leader, to distinguish a failed host from a
 /// failed daemon.
-pub async fn probe_silent(
+pub async fn probe_unreachable(
     replica: Replica,
-    evidence: Arc<Evidence>,
+    evidence: Arc<SampleStore>,
     probe: Probe,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -162,31 +166,31 @@ pub async fn probe_silent(
         };
         let state = replica.state();
         let view = evidence.view(&state, &replica.consensus());
-        let mut looks = JoinSet::new();
-        for (name, address) in silent(&view).filter_map(|name| {
+        let mut probes = JoinSet::new();
+        for (name, address) in unreachable_hosts(&view).filter_map(|name| {
             let node = state.nodes.get(name)?;
             Some((node.name.clone(), node.address.clone()))
         }) {
-            let look = probe(address);
-            looks.spawn(async move {
-                let served = timeout(PROBE_TIMEOUT, look).await.unwrap_or(false);
+            let probing = probe(address);
+            probes.spawn(async move {
+                let served = timeout(PROBE_TIMEOUT, probing).await.unwrap_or(false);
                 (name, served)
             });
         }
         drop(state);
-        while let Some(looked) = looks.join_next().await {
+        while let Some(result) = probes.join_next().await {
             // A probe that panicked says nothing about the database.
-            if let Ok((name, served)) = looked {
-                evidence.probed(term, name, served);
+            if let Ok((name, served)) = result {
+                evidence.record_probe(term, name, served);
             }
         }
     }
 }
 
-fn silent(view: &ClusterView) -> impl Iterator<Item = &NodeName> {
-    let silent = |heard: &Heard| !matches!(heard, Heard::Lately { .. });
+fn unreachable_hosts(view: &ClusterView) -> impl Iterator<Item = &NodeName> {
+    let unreachable_hosts = |heard: &Liveness| !matches!(heard, Liveness::Recent { .. });
     view.hosts
         .iter()
-        .filter(move |(_, host)| silent(&host.heard))
+        .filter(move |(_, host)| unreachable_hosts(&host.liveness))
         .map(|(name, _)| name)
 }

@@ -4,57 +4,61 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::state_machine::commands::KeepMetadata;
+use aegis_updates_core::state_machine::commands::UpdateMetadata;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::member_service::MemberService;
-use super::service::{Service as _, Source};
+use super::service::{MetadataSource, Service as _};
 
 /// The poll interval while a plan is active, so that a revocation is seen before the next node is
 /// updated.
-const EVERY_IN_A_ROLL: Duration = Duration::from_secs(10);
+const ACTIVE_PLAN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Polls the repository until `stop` changes. `interval` applies while no plan is active.
-pub async fn watch(service: Arc<MemberService>, every: Duration, mut stop: watch::Receiver<bool>) {
+pub async fn watch(
+    service: Arc<MemberService>,
+    interval: Duration,
+    mut stop: watch::Receiver<bool>,
+) {
     // An error is logged only if it differs from the previous one.
-    let mut told = None;
-    let mut looked = Instant::now();
+    let mut last_error = None;
+    let mut last_poll = Instant::now();
     loop {
         tokio::select! {
             _ = stop.changed() => return,
-            () = sleep(every.min(EVERY_IN_A_ROLL)) => {}
+            () = sleep(interval.min(ACTIVE_PLAN_INTERVAL)) => {}
         }
-        let rolls = service.replica().state().live_plan().is_some();
-        if !rolls && looked.elapsed() < every {
+        let has_active_plan = service.replica().state().live_plan().is_some();
+        if !has_active_plan && last_poll.elapsed() < interval {
             continue;
         }
-        looked = Instant::now();
-        let outcome = look(&service).await;
+        last_poll = Instant::now();
+        let outcome = refresh_metadata(&service).await;
         let why = outcome.err();
-        if let Some(why) = why.as_ref().filter(|_| why != told) {
+        if let Some(why) = why.as_ref().filter(|_| why != last_error) {
             tracing::warn!(%why, "failed to read the release repository");
         }
-        told = why;
+        last_error = why;
     }
 }
 
 /// On the leader, downloads the repository's metadata and commits it if its versions have changed.
-async fn look(service: &MemberService) -> Result<(), String> {
+async fn refresh_metadata(service: &MemberService) -> Result<(), String> {
     let replica = service.replica();
-    let known = replica.state().repositories.get(&()).cloned();
-    let Some(known) = known.filter(|_| replica.opened_term().is_some()) else {
+    let repository = replica.state().repositories.get(&()).cloned();
+    let Some(repository) = repository.filter(|_| replica.opened_term().is_some()) else {
         return Ok(());
     };
-    let versions = known.metadata.versions;
+    let versions = repository.metadata.versions;
     let metadata = service
-        .read_repository(known, Source::Origin)
+        .read_repository(repository, MetadataSource::Origin)
         .await
         .map_err(|error| error.to_string())?
         .metadata;
     if metadata.versions == versions {
         return Ok(());
     }
-    let kept = service.submit(replica.own(KeepMetadata { metadata }.into()));
-    kept.await.map(drop).map_err(|error| error.to_string())
+    let submitted = service.submit(replica.member_request(UpdateMetadata { metadata }.into()));
+    submitted.await.map(drop).map_err(|error| error.to_string())
 }

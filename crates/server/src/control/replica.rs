@@ -30,20 +30,20 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
 use super::clock;
-use super::evidence::Evidence;
-use super::machine::{Published, decode_reply, encode_submission};
+use super::evidence::SampleStore;
+use super::machine::{PublishedState, decode_reply, encode_submission};
 use super::peers::client;
-use super::peers::wire::{self, SubmitAsk, Written};
-use super::service::{Call, Place, Unavailable, WriteError};
+use super::peers::wire::{self, CommittedWrite, SubmitRequest};
+use super::service::{JournalCursor, Unavailable, WriteError, WriteRequest};
 use crate::migration;
 
 /// The initial and maximum delay between attempts of a write, unless an event triggers one sooner.
 /// The backoff keeps a hundred requests that wait for a quorum from loading the host.
-const AGAIN: Duration = Duration::from_millis(20);
-const AGAIN_MAX: Duration = Duration::from_millis(160);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(160);
 /// The leader's deadline for a forwarded write is this much earlier than the sender's, so that the
 /// response arrives in time.
-const ANSWER_SPARE: Duration = Duration::from_millis(100);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
 /// How long a client's write or read may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,8 +67,8 @@ pub struct Replica(Arc<Inner>);
 
 struct Inner {
     member: Member,
-    published: Arc<Published>,
-    evidence: Arc<Evidence>,
+    published: Arc<PublishedState>,
+    evidence: Arc<SampleStore>,
     clock: Arc<dyn HostClock>,
     timeouts: Timeouts,
     /// When this member last stamped an entry. This keeps two concurrent proposals from both
@@ -83,8 +83,8 @@ struct Inner {
 impl Replica {
     pub fn new(
         member: Member,
-        published: Arc<Published>,
-        evidence: Arc<Evidence>,
+        published: Arc<PublishedState>,
+        evidence: Arc<SampleStore>,
         clock: Arc<dyn HostClock>,
         timeouts: Timeouts,
     ) -> Self {
@@ -116,11 +116,11 @@ impl Replica {
         self.0.timeouts
     }
 
-    pub fn published(&self) -> &Published {
+    pub fn published(&self) -> &PublishedState {
         &self.0.published
     }
 
-    pub fn evidence(&self) -> &Evidence {
+    pub fn evidence(&self) -> &SampleStore {
         &self.0.evidence
     }
 
@@ -151,28 +151,32 @@ impl Replica {
 
     /// Writes through the leader, within the write timeout. Retries only while it is certain that
     /// nothing was appended.
-    pub async fn submit(&self, call: Call) -> Result<Written, WriteError> {
+    pub async fn submit(&self, call: WriteRequest) -> Result<CommittedWrite, WriteError> {
         let deadline = Instant::now() + self.0.timeouts.write;
-        self.submit_by(call, deadline).await
+        self.submit_with_deadline(call, deadline).await
     }
 
-    pub async fn submit_by(&self, call: Call, deadline: Instant) -> Result<Written, WriteError> {
-        self.is_known_everywhere(&call.command)?;
-        let mut pause = AGAIN;
+    pub async fn submit_with_deadline(
+        &self,
+        call: WriteRequest,
+        deadline: Instant,
+    ) -> Result<CommittedWrite, WriteError> {
+        self.check_cluster_version(&call.command)?;
+        let mut pause = RETRY_DELAY;
         loop {
             let mut applied = self.0.published.watch();
             let view = self.0.member.progress();
             if !view.running {
                 return Err(Unavailable::ShuttingDown.into());
             }
-            let tried = match view.leader {
+            let attempt = match view.leader {
                 Some(leader) if leader == self.0.member.id() => {
-                    self.write_here(&call, deadline).await
+                    self.write_local(&call, deadline).await
                 }
-                Some(leader) => self.carry(MemberId(leader), &call, deadline).await,
+                Some(leader) => self.forward(MemberId(leader), &call, deadline).await,
                 None => Err(Unavailable::NoLeader.into()),
             };
-            let lost = match tried {
+            let lost = match attempt {
                 Err(WriteError::NotWritten(lost)) => lost,
                 // Refused for being early; a refusal changes nothing, and is not kept under its key.
                 Err(WriteError::Refused(Refusal::TermNotOpen)) => Unavailable::NoLeader,
@@ -186,21 +190,25 @@ impl Replica {
                 _ = applied.changed() => {}
                 () = sleep_until(deadline.min(Instant::now() + pause)) => {}
             }
-            if Instant::now() + AGAIN >= deadline {
+            if Instant::now() + RETRY_DELAY >= deadline {
                 return Err(lost.into());
             }
-            pause = AGAIN_MAX.min(pause * 2);
+            pause = RETRY_DELAY_MAX.min(pause * 2);
         }
     }
 
     /// Proposes on this member without forwarding. Fails unless it is the leader and its term is
     /// open.
-    pub async fn write_here(&self, call: &Call, deadline: Instant) -> Result<Written, WriteError> {
+    pub async fn write_local(
+        &self,
+        call: &WriteRequest,
+        deadline: Instant,
+    ) -> Result<CommittedWrite, WriteError> {
         let term = self.opened_term().ok_or(Unavailable::NoLeader)?;
-        self.is_known_everywhere(&call.command)?;
+        self.check_cluster_version(&call.command)?;
         let mut call = call.clone();
-        self.say_who_was_heard(term, &mut call.command);
-        self.propose_in(term, call, deadline).await
+        self.fill_leader_fields(term, &mut call.command);
+        self.propose_in_term(term, call, deadline).await
     }
 
     /// Whether this member's store was restored from an older copy, which excludes it from Raft.
@@ -210,7 +218,7 @@ impl Replica {
 
     /// Rejects a command that needs a later cluster version. In the log, it would stop the members
     /// that cannot decode it.
-    fn is_known_everywhere(&self, command: &Command) -> Result<(), WriteError> {
+    fn check_cluster_version(&self, command: &Command) -> Result<(), WriteError> {
         let (asked, current) = (command.since(), self.state().head.version);
         if asked > current {
             Err(WriteError::Refused(Refusal::ClusterVersion {
@@ -224,7 +232,7 @@ impl Replica {
 
     /// Overwrites the fields that only the leader can know: whether a host is reachable, and which
     /// cluster versions the daemons support.
-    fn say_who_was_heard(&self, term: u64, command: &mut Command) {
+    fn fill_leader_fields(&self, term: u64, command: &mut Command) {
         let (node, heard) = match command {
             Command::ReleaseSlot(ReleaseSlot { node, heard, .. }) => (node, heard),
             Command::OpenMembership(OpenMembership {
@@ -237,16 +245,16 @@ impl Replica {
             _ => return,
         };
         let within = RECONNECT_GRACE.as_duration();
-        *heard = self.0.evidence.heard_within(term, node, within);
+        *heard = self.0.evidence.seen_within(term, node, within);
     }
 
     /// Proposes `call` only if this member is the leader of `term`, and waits for the result.
-    pub async fn propose_in(
+    pub async fn propose_in_term(
         &self,
         term: u64,
-        call: Call,
+        call: WriteRequest,
         deadline: Instant,
-    ) -> Result<Written, WriteError> {
+    ) -> Result<CommittedWrite, WriteError> {
         let opening = matches!(call.command, Command::OpenTerm(_));
         let bytes = encode_submission(&self.stamp(call)).map_err(|error| {
             tracing::error!(%error, "failed to encode a command");
@@ -265,7 +273,7 @@ impl Replica {
             tracing::error!(%error, index = reply.index, "failed to decode the reply to a log entry");
             WriteError::OutcomeUnknown
         })?;
-        Ok(Written {
+        Ok(CommittedWrite {
             index: reply.index,
             reply: result.map_err(WriteError::Refused)?,
         })
@@ -273,9 +281,9 @@ impl Replica {
 
     /// Adds the leader's timestamps. Run time advances by the monotonic time since the previous
     /// entry, up to a fixed limit.
-    fn stamp(&self, call: Call) -> Submission {
+    fn stamp(&self, call: WriteRequest) -> Submission {
         let now = Instant::now();
-        let applied_at = self.0.published.newest().at;
+        let applied_at = self.0.published.last_applied().at;
         let mut stamped = self
             .0
             .stamped
@@ -285,7 +293,7 @@ impl Replica {
         *stamped = now;
         let elapsed_ms = millis(elapsed);
         let since_applied = now.saturating_duration_since(applied_at);
-        let Call {
+        let WriteRequest {
             actor,
             reason,
             request,
@@ -318,10 +326,10 @@ impl Replica {
             .majority_wall_ms(term, voters, self.me(), own_ms);
         let Some(wall_ms) = wall_ms else {
             // This is read after the state, so it cannot overestimate the state's age.
-            let elapsed_ms = millis(self.0.published.newest().at.elapsed());
+            let elapsed_ms = millis(self.0.published.last_applied().at.elapsed());
             let newest = self.member().idle_since();
             let now = self.0.clock.now();
-            return clock::without_a_majority(&state.head, newest.as_ref(), &now, elapsed_ms);
+            return clock::estimate_wall_ms(&state.head, newest.as_ref(), &now, elapsed_ms);
         };
         let wrong = wall_ms.abs_diff(own_ms) > CLOCK_SKEW_MAX.0;
         if wrong != self.0.clock_is_wrong.swap(wrong, Ordering::Relaxed) {
@@ -338,28 +346,28 @@ impl Replica {
         wall_ms
     }
 
-    async fn carry(
+    async fn forward(
         &self,
         leader: MemberId,
-        call: &Call,
+        call: &WriteRequest,
         deadline: Instant,
-    ) -> Result<Written, WriteError> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let Call {
+    ) -> Result<CommittedWrite, WriteError> {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let WriteRequest {
             actor,
             reason,
             request,
             command,
         } = call.clone();
-        let ask = SubmitAsk {
+        let forwarded = SubmitRequest {
             actor,
             reason,
             request,
             command,
-            within_ms: millis(left.saturating_sub(ANSWER_SPARE)),
+            within_ms: millis(remaining.saturating_sub(RESPONSE_MARGIN)),
         };
         let peers = self.0.member.peer_client();
-        client::ask(&peers, leader, wire::SUBMIT, &ask, left).await?
+        client::request(&peers, leader, wire::SUBMIT, &forwarded, remaining).await?
     }
 
     /// Performs a linearizable read: returns the state once it includes every entry that was
@@ -370,7 +378,7 @@ impl Replica {
     }
 
     /// Records that the leader confirmed a quorum at `at`.
-    pub fn note_contact(&self, at: Instant) {
+    pub fn record_contact(&self, at: Instant) {
         let mut contact = self
             .0
             .contact
@@ -386,7 +394,7 @@ impl Replica {
             .contact
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let applied_at = self.0.published.newest().at;
+        let applied_at = self.0.published.last_applied().at;
         let known = contact.map_or(applied_at, |contact| contact.max(applied_at));
         let heard = known.elapsed();
         let view = self.consensus();
@@ -397,7 +405,7 @@ impl Replica {
     pub fn journal(
         &self,
         order: Order,
-        after: Option<Place>,
+        after: Option<JournalCursor>,
         limit: usize,
     ) -> io::Result<Vec<Record>> {
         let (first, end) = (Vec::new(), Record::key(u64::MAX, u32::MAX));
@@ -418,8 +426,8 @@ impl Replica {
     }
 
     /// Wraps `command` in a request whose actor is this member.
-    pub fn own(&self, command: Command) -> Call {
-        Call {
+    pub fn member_request(&self, command: Command) -> WriteRequest {
+        WriteRequest {
             actor: Principal::Member { member: self.me() },
             reason: None,
             request: None,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_api::member::{
-    Consensus, Consistency, HostView, Identity, Order, Preview, Reading,
+    Consistency, HostView, Identity, Order, Preview, RaftStatus, StateRead,
 };
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
@@ -26,7 +26,7 @@ use aegis_updates_core::state_machine::submission::RequestKey;
 use aegis_updates_host::binary::fetch::shared::Piece;
 use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_host::trust;
-use aegis_updates_host::trust::Read;
+use aegis_updates_host::trust::VerifiedRepository;
 use aegis_updates_raft::member;
 pub use aegis_updates_raft::member::Unavailable;
 use futures_util::future::BoxFuture;
@@ -38,10 +38,10 @@ use super::watcher::Watcher;
 pub trait Service: Send + Sync + 'static {
     /// Proposes a client's command. A follower forwards it to the leader, which overwrites the
     /// fields that only it can know, such as whether the host in a `ReleaseSlot` is reachable.
-    fn submit(&self, call: Call) -> BoxFuture<'_, Result<Reply, WriteError>>;
+    fn submit(&self, call: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
     /// Reads the cluster state at the given consistency level.
-    fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<Reading, Unavailable>>;
+    fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<StateRead, Unavailable>>;
 
     /// Asks the leader what the cluster is waiting for and what needs an operator, most urgent
     /// first.
@@ -55,7 +55,7 @@ pub trait Service: Send + Sync + 'static {
 
     /// Downloads an archive and returns the digest of the database binary in it. Returns `None` if
     /// the download is still running, in which case the caller should retry.
-    fn program_in(
+    fn binary_digest_in_archive(
         &self,
         url: String,
         archive: Digest,
@@ -63,14 +63,14 @@ pub trait Service: Send + Sync + 'static {
 
     /// Stores an uploaded release on this host, where other members can fetch it. Returns the
     /// digest of its binary.
-    fn keep_artifact(
+    fn store_artifact(
         &self,
         sha256: Digest,
         upload: Upload,
     ) -> BoxFuture<'_, Result<Digest, String>>;
 
     /// Returns a chunk of a release that this host stores, starting at `offset`.
-    fn artifact(&self, _sha256: Digest, _offset: u64) -> BoxFuture<'_, Option<Piece>> {
+    fn read_artifact_chunk(&self, _sha256: Digest, _offset: u64) -> BoxFuture<'_, Option<Piece>> {
         Box::pin(std::future::ready(None))
     }
 
@@ -79,8 +79,8 @@ pub trait Service: Send + Sync + 'static {
     fn read_repository(
         &self,
         repository: Repository,
-        from: Source,
-    ) -> BoxFuture<'_, Result<Read, trust::Error>>;
+        from: MetadataSource,
+    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>>;
 
     /// Returns the leader's view of every host. If there is no leader, asks each host directly.
     fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>>;
@@ -88,18 +88,18 @@ pub trait Service: Send + Sync + 'static {
     /// Returns the last lines of the database log on a member's host.
     fn database_log(
         &self,
-        of: MemberId,
+        member: MemberId,
         lines: usize,
     ) -> BoxFuture<'_, Result<Vec<String>, String>>;
 
     /// Returns the local host's latest health sample.
-    fn own_host(&self) -> HostView;
+    fn local_host_view(&self) -> HostView;
 
     /// Returns the longest time that a client waits for a response while there is no quorum.
-    fn answer_within(&self) -> Duration;
+    fn response_timeout(&self) -> Duration;
 
     /// Returns this member's Raft status without contacting other members.
-    fn consensus(&self) -> Consensus;
+    fn consensus(&self) -> RaftStatus;
 
     fn identity(&self) -> Identity;
 
@@ -108,12 +108,12 @@ pub trait Service: Send + Sync + 'static {
     fn journal(
         &self,
         order: Order,
-        after: Option<Place>,
+        after: Option<JournalCursor>,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>>;
 
     /// Returns a watcher that wakes when this member applies log entries.
-    fn applied(&self) -> Watcher;
+    fn watch_applied(&self) -> Watcher;
 
     /// Transfers leadership to the node `to`, and waits until it is the leader.
     fn transfer_leader(
@@ -129,18 +129,18 @@ pub trait Service: Send + Sync + 'static {
         actor: Principal,
         reason: Option<String>,
         node: NodeName,
-        act: MembershipAct,
+        action: MembershipAction,
     ) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
     /// Returns the latest state snapshot whose write fence this member applied, with the state as
     /// of that entry.
-    fn fenced(&self) -> Option<Fenced> {
+    fn fenced_state(&self) -> Option<FencedState> {
         None
     }
 
     /// Starts a CA rotation, which then continues automatically. `given` is the new CA's
     /// certificate and key in PEM. If it is `None`, the leader generates a CA.
-    fn replace_ca(
+    fn rotate_ca(
         &self,
         actor: Principal,
         reason: Option<String>,
@@ -149,7 +149,7 @@ pub trait Service: Send + Sync + 'static {
 
     /// Sets the address at which this member contacts another, for `cluster moved`. The change is
     /// local. The cluster state is updated once the members can communicate again.
-    fn member_is_at(&self, node: &NodeName, peer: &str) -> Result<(), Refusal>;
+    fn set_peer_address(&self, node: &NodeName, peer: &str) -> Result<(), Refusal>;
 
     fn readiness(&self) -> Readiness;
 
@@ -160,7 +160,7 @@ pub trait Service: Send + Sync + 'static {
 /// A command to propose, with the caller and reason for the journal and an optional idempotency
 /// key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Call {
+pub struct WriteRequest {
     pub actor: Principal,
     pub reason: Option<String>,
     pub request: Option<RequestKey>,
@@ -168,14 +168,14 @@ pub struct Call {
 }
 
 /// A state snapshot's ID, and the cluster state as of the entry that raised its write fence.
-pub type Fenced = (SnapshotId, Arc<State>);
+pub type FencedState = (SnapshotId, Arc<State>);
 
 /// The position of a journal record: its log index, and its ordinal within that entry.
-pub type Place = (u64, u32);
+pub type JournalCursor = (u64, u32);
 
 /// Where the metadata of a release repository is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum MetadataSource {
     /// Downloaded from the repository.
     Origin,
     /// The copy in the cluster state.
@@ -190,7 +190,7 @@ pub type WriteError = member::WriteError<Refusal>;
 /// A membership change that an operator can request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum MembershipAct {
+pub enum MembershipAction {
     Promote,
     Demote,
     Remove,

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::state_machine::commands::{ApproveSnapshot, Command, NoteBackup};
+use aegis_updates_core::state_machine::commands::{ApproveSnapshot, Command, RecordBackup};
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_host::adapter::Adapter;
 use tokio::sync::watch;
@@ -17,23 +17,23 @@ use super::member_service::MemberService;
 use super::service::{Service as _, WriteError};
 
 /// The delay between attempts while there is no leader, or the leader does not respond.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Signs and submits this member's state digest for each snapshot, until `stop` changes.
-pub async fn approve(service: Arc<MemberService>, mut stop: watch::Receiver<bool>) {
+pub async fn run_approvals(service: Arc<MemberService>, mut stop: watch::Receiver<bool>) {
     let (replica, node) = (service.replica(), service.identity().node);
-    let mut found = replica.published().watch_found();
+    let mut digests = replica.published().watch_snapshot_digest();
     loop {
         tokio::select! {
             _ = stop.changed() => return,
-            changed = found.changed() => if changed.is_err() { return },
+            changed = digests.changed() => if changed.is_err() { return },
         }
-        let Some((snapshot, digest)) = *found.borrow_and_update() else {
+        let Some((snapshot, digest)) = *digests.borrow_and_update() else {
             continue;
         };
-        let needs_nothing = |state: &State| {
-            let known = state.snapshots.get(&snapshot);
-            known.is_none_or(|known| known.found.contains_key(&node))
+        let is_obsolete = |state: &State| {
+            let snapshot_record = state.snapshots.get(&snapshot);
+            snapshot_record.is_none_or(|snapshot_record| snapshot_record.found.contains_key(&node))
         };
         let mut approval = ApproveSnapshot {
             snapshot,
@@ -43,24 +43,24 @@ pub async fn approve(service: Arc<MemberService>, mut stop: watch::Receiver<bool
         };
         let statement = approval.statement(&replica.state());
         approval.signed = statement.and_then(|statement| service.sign(&statement));
-        tell(&service, approval.into(), needs_nothing, &stop).await;
+        submit_with_retry(&service, approval.into(), is_obsolete, &stop).await;
     }
 }
 
 /// Backs up the local database for each snapshot that requires it, and reports the result. If the
 /// daemon stops partway, it starts another backup after it restarts.
-pub async fn back_up(
+pub async fn run_backups(
     service: Arc<MemberService>,
     adapter: Arc<Adapter>,
     mut stop: watch::Receiver<bool>,
 ) {
     let (replica, node) = (service.replica(), service.identity().node);
-    let mut applied = service.applied();
+    let mut applied = service.watch_applied();
     let mut done = None;
     let due = |state: &State| {
         let mut open = state.snapshots.open();
-        open.find(|known| known.awaits_backup_of(&node))
-            .map(|known| known.id)
+        open.find(|snapshot_record| snapshot_record.awaits_backup_of(&node))
+            .map(|snapshot_record| snapshot_record.id)
     };
     loop {
         let Some(snapshot) = due(&replica.state()).filter(|id| Some(*id) != done) else {
@@ -74,12 +74,12 @@ pub async fn back_up(
             _ = stop.changed() => return,
             made = adapter.back_up() => made.map_err(|error| error.to_string()),
         };
-        let note = NoteBackup {
+        let note = RecordBackup {
             snapshot,
             node: node.clone(),
             made,
         };
-        tell(
+        submit_with_retry(
             &service,
             note.into(),
             |state| due(state) != Some(snapshot),
@@ -91,17 +91,20 @@ pub async fn back_up(
 }
 
 /// Retries `command` until it is applied, rejected or no longer needed.
-async fn tell(
+async fn submit_with_retry(
     service: &MemberService,
     command: Command,
-    needs_nothing: impl Fn(&State) -> bool,
+    is_obsolete: impl Fn(&State) -> bool,
     stop: &watch::Receiver<bool>,
 ) {
     let replica = service.replica();
-    while !*stop.borrow() && !needs_nothing(&replica.state()) {
-        match replica.submit(replica.own(command.clone())).await {
+    while !*stop.borrow() && !is_obsolete(&replica.state()) {
+        match replica
+            .submit(replica.member_request(command.clone()))
+            .await
+        {
             Ok(_) | Err(WriteError::Refused(_)) => break,
-            Err(_) => sleep(AGAIN).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     }
 }

@@ -14,7 +14,7 @@ use aegis_updates_raft::view::Role;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::clock::silence_ms;
+use super::clock::longest_outage_ms;
 use super::replica::Replica;
 use super::service::WriteError;
 use crate::migration::checkpoint;
@@ -28,7 +28,7 @@ const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 /// expire and maintenance windows open.
 const CLOCK_AGE_MAX: Duration = Duration::from_secs(60);
 /// The delay before retrying a tick that was certainly not appended.
-const TICK_AGAIN: Duration = Duration::from_millis(100);
+const TICK_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Proposes `OpenTerm` if this member is the leader and its term is not open yet. Returns whether
 /// the term is open. After a migration, it proposes the checkpoint first.
@@ -38,10 +38,10 @@ pub async fn open(replica: &Replica) -> bool {
         return false;
     }
     let state = replica.state();
-    match opening(&state.head.term, consensus.term) {
-        Opening::TooEarly => return false,
-        Opening::Done => return true,
-        Opening::Due => {}
+    match open_term_status(&state.head.term, consensus.term) {
+        OpenTermStatus::TooEarly => return false,
+        OpenTermStatus::Done => return true,
+        OpenTermStatus::Due => {}
     }
     if state.head.migrated_at.is_some() {
         let proposed =
@@ -51,10 +51,13 @@ pub async fn open(replica: &Replica) -> bool {
         }
         return false;
     }
-    let idle = silence_ms(&replica.member().signs_of_life(), &replica.clock().now());
-    let call = replica.own(Command::OpenTerm(OpenTerm { idle_ms: idle }));
+    let idle = longest_outage_ms(&replica.member().quorum_evidence(), &replica.clock().now());
+    let call = replica.member_request(Command::OpenTerm(OpenTerm { idle_ms: idle }));
     let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-    match replica.propose_in(consensus.term, call, deadline).await {
+    match replica
+        .propose_in_term(consensus.term, call, deadline)
+        .await
+    {
         Ok(_) => {
             tracing::info!(term = consensus.term, idle_ms = idle, "became the leader");
             true
@@ -69,7 +72,7 @@ pub async fn open(replica: &Replica) -> bool {
 
 /// Whether a leader has to propose `OpenTerm`.
 #[derive(Debug, PartialEq, Eq)]
-enum Opening {
+enum OpenTermStatus {
     /// Raft's first entry of the term is not applied yet, so earlier entries may be pending too.
     /// The leader would compute its timestamps from an outdated entry.
     TooEarly,
@@ -78,32 +81,32 @@ enum Opening {
 }
 
 /// Compares the term in the applied state with the term that this member leads.
-const fn opening(applied: &Term, led: u64) -> Opening {
-    if applied.number != led {
-        Opening::TooEarly
+const fn open_term_status(applied: &Term, leader_term: u64) -> OpenTermStatus {
+    if applied.number != leader_term {
+        OpenTermStatus::TooEarly
     } else if applied.opened {
-        Opening::Done
+        OpenTermStatus::Done
     } else {
-        Opening::Due
+        OpenTermStatus::Due
     }
 }
 
 /// Commits a tick every second while a deadline is pending, and otherwise every minute, until
 /// `stop` changes. At most one tick is in flight.
-pub async fn tick(replica: Replica, mut stop: watch::Receiver<bool>) {
-    let mut previous = Took::default();
+pub async fn run_ticks(replica: Replica, mut stop: watch::Receiver<bool>) {
+    let mut previous = TickLatency::default();
     let mut due_ms = boot_ms(&replica);
     loop {
-        let again = Instant::now() + TICK_INTERVAL.as_duration();
+        let next_tick = Instant::now() + TICK_INTERVAL.as_duration();
         let next_ms = boot_ms(&replica) + TICK_INTERVAL.0;
         tokio::select! {
             _ = stop.changed() => return,
-            took = one_tick(&replica, previous, due_ms) => previous = took,
+            latency = one_tick(&replica, previous, due_ms) => previous = latency,
         }
         due_ms = next_ms.max(boot_ms(&replica));
         tokio::select! {
             _ = stop.changed() => return,
-            () = sleep_until(again) => {}
+            () = sleep_until(next_tick) => {}
         }
     }
 }
@@ -111,7 +114,7 @@ pub async fn tick(replica: Replica, mut stop: watch::Receiver<bool>) {
 /// How long the previous tick took to commit, and in which term. A tick from another term is not
 /// reported, because `OpenTerm` covers the time before the current term.
 #[derive(Debug, Clone, Copy, Default)]
-struct Took {
+struct TickLatency {
     term: u64,
     ms: u64,
 }
@@ -122,43 +125,43 @@ struct Took {
 /// proposals while the leader has no quorum, or because all hosts were frozen and no other leader
 /// could be elected. Either way nothing was committed, so the delay is part of the same outage. The
 /// tick reports its own lateness, and the next tick reports the time until the commit.
-async fn one_tick(replica: &Replica, previous: Took, due_ms: u64) -> Took {
+async fn one_tick(replica: &Replica, previous: TickLatency, due_ms: u64) -> TickLatency {
     let Some(term) = replica.opened_term() else {
-        return Took::default();
+        return TickLatency::default();
     };
-    let is_dated = replica.published().newest().at.elapsed() >= CLOCK_AGE_MAX;
-    if !replica.state().waits_for_run() && !is_dated {
-        return Took { term, ms: 0 };
+    let clock_is_stale = replica.published().last_applied().at.elapsed() >= CLOCK_AGE_MAX;
+    if !replica.state().has_pending_deadline() && !clock_is_stale {
+        return TickLatency { term, ms: 0 };
     }
-    let (told_ms, due_ms) = if previous.term == term {
+    let (reported_ms, due_ms) = if previous.term == term {
         (previous.ms, due_ms)
     } else {
         (0, boot_ms(replica))
     };
     let late_ms = || boot_ms(replica).saturating_sub(due_ms);
-    let mut leaving = replica.member().watch();
+    let mut progress = replica.member().watch();
     loop {
         let late_before_ms = late_ms();
-        let previous_ms = told_ms.max(late_before_ms);
-        let call = replica.own(Command::Tick(Tick::after(previous_ms)));
-        let proposed = replica.propose_in(term, call, Instant::now() + TICK_TIMEOUT);
+        let previous_ms = reported_ms.max(late_before_ms);
+        let call = replica.member_request(Command::Tick(Tick::after(previous_ms)));
+        let proposed = replica.propose_in_term(term, call, Instant::now() + TICK_TIMEOUT);
         let outcome = tokio::select! {
             outcome = proposed => outcome,
-            _ = leaving.wait_for(|now| now.term != term || now.role != Role::Leader) => {
-                return Took::default();
+            _ = progress.wait_for(|now| now.term != term || now.role != Role::Leader) => {
+                return TickLatency::default();
             }
         };
         match outcome {
             Ok(_) | Err(WriteError::Refused(_)) => {
-                return Took {
+                return TickLatency {
                     term,
-                    ms: untold(late_ms(), late_before_ms),
+                    ms: unreported_ms(late_ms(), late_before_ms),
                 };
             }
             Err(WriteError::NotWritten(_)) if replica.opened_term() == Some(term) => {
-                sleep(TICK_AGAIN).await;
+                sleep(TICK_RETRY_DELAY).await;
             }
-            Err(_) => return Took::default(),
+            Err(_) => return TickLatency::default(),
         }
     }
 }
@@ -166,8 +169,8 @@ async fn one_tick(replica: &Replica, previous: Took, due_ms: u64) -> Took {
 /// Returns the latency that the next tick must report for one that committed `total_ms` after it
 /// was due. It is zero if that tick already reported nearly all of it, so that one outage is not
 /// counted twice.
-const fn untold(total_ms: u64, told_ms: u64) -> u64 {
-    if told_ms > 0 && total_ms.saturating_sub(told_ms) <= TICK_INTERVAL.0 {
+const fn unreported_ms(total_ms: u64, reported_ms: u64) -> u64 {
+    if reported_ms > 0 && total_ms.saturating_sub(reported_ms) <= TICK_INTERVAL.0 {
         0
     } else {
         total_ms
@@ -182,26 +185,32 @@ fn boot_ms(replica: &Replica) -> u64 {
 mod tests {
     use aegis_updates_core::state_machine::state::Term;
 
-    use super::{Opening, opening, untold};
+    use super::{OpenTermStatus, open_term_status, unreported_ms};
 
     #[test]
-    fn a_term_is_opened_once_all_that_came_before_it_is_applied() {
+    fn term_opens_after_earlier_entries_are_applied() {
         let applied = |number, opened| Term {
             number,
             opened,
             ..Term::default()
         };
-        assert_eq!(opening(&applied(6, true), 7), Opening::TooEarly);
-        assert_eq!(opening(&applied(6, false), 7), Opening::TooEarly);
-        assert_eq!(opening(&applied(7, false), 7), Opening::Due);
-        assert_eq!(opening(&applied(7, true), 7), Opening::Done);
+        assert_eq!(
+            open_term_status(&applied(6, true), 7),
+            OpenTermStatus::TooEarly
+        );
+        assert_eq!(
+            open_term_status(&applied(6, false), 7),
+            OpenTermStatus::TooEarly
+        );
+        assert_eq!(open_term_status(&applied(7, false), 7), OpenTermStatus::Due);
+        assert_eq!(open_term_status(&applied(7, true), 7), OpenTermStatus::Done);
     }
 
     #[test]
-    fn an_outage_is_told_once_and_whole() {
-        assert_eq!(untold(3, 0), 3);
-        assert_eq!(untold(12_000, 0), 12_000);
-        assert_eq!(untold(12_040, 12_000), 0);
-        assert_eq!(untold(12_000, 6_000), 12_000);
+    fn outage_is_reported_once_in_full() {
+        assert_eq!(unreported_ms(3, 0), 3);
+        assert_eq!(unreported_ms(12_000, 0), 12_000);
+        assert_eq!(unreported_ms(12_040, 12_000), 0);
+        assert_eq!(unreported_ms(12_000, 6_000), 12_000);
     }
 }

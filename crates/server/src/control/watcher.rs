@@ -9,32 +9,32 @@ use tokio::time::{Instant, sleep_until};
 
 /// The minimum time between wakeups. Waking a hundred watchers for every entry would cost more than
 /// applying the entries, and a user does not notice this delay.
-const REST: Duration = Duration::from_millis(100);
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Wakes immediately for the first entry after an idle period, and then at most once per
 /// `MIN_INTERVAL`.
 #[derive(Debug)]
 pub struct Watcher {
     applied: watch::Receiver<u64>,
-    rests_until: Option<Instant>,
+    next_wake_at: Option<Instant>,
 }
 
 impl Watcher {
     pub const fn new(applied: watch::Receiver<u64>) -> Self {
         Self {
             applied,
-            rests_until: None,
+            next_wake_at: None,
         }
     }
 
     /// Waits until an entry has been applied since the previous call returned. Fails if the member
     /// is shutting down.
     pub async fn changed(&mut self) -> Result<(), RecvError> {
-        if let Some(until) = self.rests_until {
+        if let Some(until) = self.next_wake_at {
             sleep_until(until).await;
         }
         self.applied.changed().await?;
-        self.rests_until = Some(Instant::now() + REST);
+        self.next_wake_at = Some(Instant::now() + MIN_INTERVAL);
         Ok(())
     }
 }
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_burst_of_entries_wakes_once_more_and_no_sooner_than_after_a_rest() {
+    async fn burst_causes_one_delayed_wakeup() {
         let (applied, receiver) = watch::channel(0);
         let mut watcher = Watcher::new(receiver);
         applied.send_replace(1);
@@ -55,8 +55,8 @@ mod tests {
         }
         watcher.changed().await.unwrap();
         // The interval started slightly before the test read the clock.
-        assert!(woken.elapsed() >= REST / 2, "{:?}", woken.elapsed());
-        let again = tokio::time::timeout(REST * 2, watcher.changed()).await;
+        assert!(woken.elapsed() >= MIN_INTERVAL / 2, "{:?}", woken.elapsed());
+        let again = tokio::time::timeout(MIN_INTERVAL * 2, watcher.changed()).await;
         assert!(again.is_err(), "no entry was applied after the burst");
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_host::files;
 use aegis_updates_host::files::at;
-use aegis_updates_host::process::keeper::{Keeper, keeper_of};
+use aegis_updates_host::process::keeper::{DetectedManager, detect_manager};
 use aegis_updates_host::process::launch::Launch;
 use aegis_updates_host::process::proc;
 use toml::{Table, Value};
@@ -17,96 +17,111 @@ use toml::{Table, Value};
 use crate::config::database::argument;
 
 /// The name of the database's binary, and its default port.
-const PROGRAM: &str = "aegis-server";
-const PORT: u16 = 9090;
+const BINARY_NAME: &str = "aegis-server";
+const DEFAULT_PORT: u16 = 9090;
 
 /// The arguments of `adopt`.
-pub struct Wanted {
+pub struct AdoptOptions {
     pub port: Option<u16>,
     pub name: Option<String>,
     pub config: PathBuf,
 }
 
 /// The generated configuration, before it is written.
-pub struct Adopted {
+pub struct GeneratedConfig {
     /// A description of what was detected, as lines to show the user.
-    pub found: Vec<String>,
+    pub summary: Vec<String>,
     pub config: String,
     /// The path and contents of the environment file, if the database needs variables to restart.
     pub environment: Option<(PathBuf, String)>,
 }
 
 /// A running database process, as detected through `/proc`.
-struct Database {
+struct RunningDatabase {
     pid: u32,
-    program: PathBuf,
+    binary: PathBuf,
     port: u16,
     /// The address that it listens on. `None` if it listens on all addresses or on loopback.
     host: Option<String>,
     /// Whether other hosts can reach it.
-    is_open: bool,
+    is_exposed: bool,
     launch: Launch,
-    keeper: Keeper,
+    manager: DetectedManager,
 }
 
 /// Detects the database and generates its configuration. Blocking.
-pub fn adopt(wanted: &Wanted) -> Result<Adopted, String> {
-    let database = find(wanted.port)?;
-    let said = |names: &[&str]| argument(&database.launch.arguments, names);
-    let node_id = said(&["--node-id"]);
-    let name = wanted.name.clone().or_else(|| node_id.clone());
+pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
+    let database = find(options.port)?;
+    let argument_value = |names: &[&str]| argument(&database.launch.arguments, names);
+    let node_id = argument_value(&["--node-id"]);
+    let name = options.name.clone().or_else(|| node_id.clone());
     let name = name.unwrap_or_else(|| host_name().unwrap_or_else(|| "node-1".to_owned()));
     let name = node_name(&name);
-    let tls = said(&["--tls-cert"]).filter(|_| has(&database.launch, "--tls"));
+    let tls = argument_value(&["--tls-cert"]).filter(|_| has_flag(&database.launch, "--tls"));
     let scheme = if tls.is_some() { "https" } else { "http" };
     let url = |host: &str| format!("{scheme}://{host}:{}", database.port);
 
     let mut node = Table::new();
     put(&mut node, "name", name.clone());
     node.insert("joins_watched".to_owned(), Value::Boolean(true));
-    let (mut listen, mut told) = (Table::new(), Table::new());
+    let (mut listen, mut database_table) = (Table::new(), Table::new());
     let host = database.host.as_deref().unwrap_or("127.0.0.1");
-    put(&mut told, "address", url(host));
+    put(&mut database_table, "address", url(host));
     // If other hosts can reach the database, they also need a reachable address for this daemon.
-    let same = database.host.as_ref().and_then(|host| host.parse().ok());
-    if let Some(ip) = same
-        .or_else(|| own_address(&database.launch))
-        .filter(|_| database.is_open)
+    let listen_ip = database.host.as_ref().and_then(|host| host.parse().ok());
+    if let Some(ip) = listen_ip
+        .or_else(|| outbound_address(&database.launch))
+        .filter(|_| database.is_exposed)
     {
         // The load balancer uses `probes` and `agent_check`.
         for (key, port) in [("members", 7461), ("probes", 7462), ("agent_check", 7463)] {
             put(&mut listen, key, SocketAddr::new(ip, port));
         }
         if database.host.is_none() {
-            put(&mut told, "address_advertised", url(&ip.to_string()));
+            put(
+                &mut database_table,
+                "address_advertised",
+                url(&ip.to_string()),
+            );
         }
     }
     if let Some(node_id) = node_id.filter(|id| *id != name) {
-        put(&mut told, "node_id", node_id);
+        put(&mut database_table, "node_id", node_id);
     }
     if let Some(certificate) = tls {
-        put(&mut told, "ca_file", certificate);
+        put(&mut database_table, "ca_file", certificate);
     }
-    put(&mut told, "install_path", database.program.display());
-    let data_dir = said(&["--data-dir", "-d"]).map(PathBuf::from);
+    put(
+        &mut database_table,
+        "install_path",
+        database.binary.display(),
+    );
+    let data_dir = argument_value(&["--data-dir", "-d"]).map(PathBuf::from);
     // With the built-in supervisor, the data directory is already in the configured arguments.
-    let has_other = matches!(database.keeper, Keeper::Systemd { .. } | Keeper::Pm2 { .. });
-    if let Some(data_dir) = data_dir.filter(|_| has_other) {
+    let has_external_manager = matches!(
+        database.manager,
+        DetectedManager::Systemd { .. } | DetectedManager::Pm2 { .. }
+    );
+    if let Some(data_dir) = data_dir.filter(|_| has_external_manager) {
         put(
-            &mut told,
+            &mut database_table,
             "data_dir",
             database.launch.working_dir.join(data_dir).display(),
         );
     }
-    let environment = keeping(&mut told, &database, &wanted.config)?;
+    let environment = configure_manager(&mut database_table, &database, &options.config)?;
     let mut all = Table::new();
-    for (key, table) in [("node", node), ("listen", listen), ("database", told)] {
+    for (key, table) in [
+        ("node", node),
+        ("listen", listen),
+        ("database", database_table),
+    ] {
         if !table.is_empty() {
             all.insert(key.to_owned(), Value::Table(table));
         }
     }
-    Ok(Adopted {
-        found: database.describe(),
+    Ok(GeneratedConfig {
+        summary: database.describe(),
         config: toml::to_string(&all).map_err(|error| error.to_string())?,
         environment,
     })
@@ -115,22 +130,22 @@ pub fn adopt(wanted: &Wanted) -> Result<Adopted, String> {
 /// Adds the process manager's settings to the `[database]` table. For the built-in supervisor,
 /// these include everything needed to start the database the same way. Returns the environment
 /// file, if one is needed.
-fn keeping(
-    told: &mut Table,
-    database: &Database,
+fn configure_manager(
+    database_table: &mut Table,
+    database: &RunningDatabase,
     config: &Path,
 ) -> Result<Option<(PathBuf, String)>, String> {
-    match &database.keeper {
-        Keeper::Systemd { unit } => {
-            put(told, "manager", "systemd");
-            put(told, "unit", unit);
+    match &database.manager {
+        DetectedManager::Systemd { unit } => {
+            put(database_table, "manager", "systemd");
+            put(database_table, "unit", unit);
         }
-        Keeper::Pm2 { name, home } => {
-            put(told, "manager", "pm2");
-            put(told, "unit", name);
-            put(told, "pm2_home", home.display());
+        DetectedManager::Pm2 { name, home } => {
+            put(database_table, "manager", "pm2");
+            put(database_table, "unit", name);
+            put(database_table, "pm2_home", home.display());
         }
-        Keeper::Other { program } => {
+        DetectedManager::Other { program } => {
             return Err(format!(
                 "the database (PID {}) is managed by `{program}`, which `adopt` does not support. Write \
                  the configuration manually with database.manager = \"command\"; \
@@ -138,17 +153,21 @@ fn keeping(
                 database.pid
             ));
         }
-        Keeper::Own | Keeper::Nobody => {
+        DetectedManager::Builtin | DetectedManager::Unmanaged => {
             let launch = &database.launch;
-            put(told, "manager", "own");
+            put(database_table, "manager", "own");
             let words = launch.arguments.iter().cloned().map(Value::String);
-            told.insert("arguments".to_owned(), Value::Array(words.collect()));
-            put(told, "working_dir", launch.working_dir.display());
+            database_table.insert("arguments".to_owned(), Value::Array(words.collect()));
+            put(database_table, "working_dir", launch.working_dir.display());
             let owner = launch.owner.as_ref().map(|owner| owner.user);
             if let Some(user) = owner.filter(|user| *user != 0) {
-                put(told, "user", user_name(user).unwrap_or(user.to_string()));
+                put(
+                    database_table,
+                    "user",
+                    user_name(user).unwrap_or(user.to_string()),
+                );
             }
-            let lines = launch.own_variables().map(|(name, value)| {
+            let lines = launch.database_variables().map(|(name, value)| {
                 let value = value.replace('\\', "\\\\").replace('"', "\\\"");
                 let value = value.replace('`', "\\`").replace('$', "\\$");
                 format!("{name}=\"{value}\"\n")
@@ -156,7 +175,7 @@ fn keeping(
             let lines: String = lines.collect();
             if !lines.is_empty() {
                 let path = files::parent(config).join("database.env");
-                put(told, "environment_file", path.display());
+                put(database_table, "environment_file", path.display());
                 return Ok(Some((path, lines)));
             }
         }
@@ -164,7 +183,7 @@ fn keeping(
     Ok(None)
 }
 
-impl Adopted {
+impl GeneratedConfig {
     /// Writes the files, readable only by their owner because the arguments can also contain
     /// secrets. Blocking.
     pub fn write(&self, config: &Path) -> Result<(), files::Error> {
@@ -177,34 +196,34 @@ impl Adopted {
     }
 }
 
-impl Database {
+impl RunningDatabase {
     fn describe(&self) -> Vec<String> {
-        let keeper = match &self.keeper {
-            Keeper::Systemd { unit } => format!("It is managed by systemd ({unit}), which will continue to manage it."),
-            Keeper::Pm2 { name, .. } => format!("It is managed by PM2 ({name}), which will continue to manage it."),
-            Keeper::Own => "It is managed by the built-in supervisor.".to_owned(),
-            Keeper::Other { program } => format!("It is managed by `{program}`."),
-            Keeper::Nobody => {
+        let manager = match &self.manager {
+            DetectedManager::Systemd { unit } => format!("It is managed by systemd ({unit}), which will continue to manage it."),
+            DetectedManager::Pm2 { name, .. } => format!("It is managed by PM2 ({name}), which will continue to manage it."),
+            DetectedManager::Builtin => "It is managed by the built-in supervisor.".to_owned(),
+            DetectedManager::Other { program } => format!("It is managed by `{program}`."),
+            DetectedManager::Unmanaged => {
                 "It has no process manager. Once the daemon is running, it will restart the database after a crash."
                     .to_owned()
             }
         };
-        let (program, port) = (self.program.display(), self.port);
+        let (program, port) = (self.binary.display(), self.port);
         vec![
             format!("Found {program} (PID {}) on port {port}.", self.pid),
-            keeper,
+            manager,
         ]
     }
 }
 
-fn find(port: Option<u16>) -> Result<Database, String> {
+fn find(port: Option<u16>) -> Result<RunningDatabase, String> {
     let failed = |error: std::io::Error| format!("failed to read /proc: {error}");
     let pid = match port {
         Some(port) => proc::listening(port).map_err(failed)?.pid,
         None => {
             let named = |pid: &u32| {
                 let path = proc::executable_path(*pid);
-                path.is_some_and(|path| path.file_name().is_some_and(|name| name == PROGRAM))
+                path.is_some_and(|path| path.file_name().is_some_and(|name| name == BINARY_NAME))
             };
             let found: Vec<u32> = proc::processes()
                 .map_err(failed)?
@@ -212,7 +231,7 @@ fn find(port: Option<u16>) -> Result<Database, String> {
                 .filter(named)
                 .collect();
             match found.as_slice() {
-                [] => proc::listening(PORT).map_err(failed)?.pid,
+                [] => proc::listening(DEFAULT_PORT).map_err(failed)?.pid,
                 [only] => Some(*only),
                 several => {
                     return Err(format!(
@@ -223,39 +242,39 @@ fn find(port: Option<u16>) -> Result<Database, String> {
             }
         }
     };
-    let nobody = || match port {
+    let not_found = || match port {
         Some(port) => {
             format!(
                 "found no process listening on port {port}; if it belongs to another user, run as root"
             )
         }
         None => format!(
-            "found no {PROGRAM} process, and no process visible to this user listens on port {PORT}; \
+            "found no {BINARY_NAME} process, and no process visible to this user listens on port {DEFAULT_PORT}; \
              specify the database's port with --port"
         ),
     };
-    let pid = pid.ok_or_else(nobody)?;
-    let launch = Launch::of(pid).ok_or_else(nobody)?;
+    let pid = pid.ok_or_else(not_found)?;
+    let launch = Launch::from_pid(pid).ok_or_else(not_found)?;
     let given = argument(&launch.arguments, &["--port", "-p"]).and_then(|port| port.parse().ok());
-    let port = port.or(given).unwrap_or(PORT);
+    let port = port.or(given).unwrap_or(DEFAULT_PORT);
     let host = argument(&launch.arguments, &["--host", "-H"]);
-    let is_everywhere = |host: &str| host == "0.0.0.0" || host == "::";
-    let is_apart = |host: &String| !crate::config::check::host_is_local(host);
-    Ok(Database {
+    let is_wildcard = |host: &str| host == "0.0.0.0" || host == "::";
+    let is_remote = |host: &String| !crate::config::check::host_is_local(host);
+    Ok(RunningDatabase {
         pid,
-        program: proc::executable_path(pid).ok_or_else(nobody)?,
+        binary: proc::executable_path(pid).ok_or_else(not_found)?,
         port,
-        is_open: host
+        is_exposed: host
             .as_ref()
-            .is_some_and(|host| is_apart(host) || is_everywhere(host)),
-        host: host.filter(|host| is_apart(host) && !is_everywhere(host)),
+            .is_some_and(|host| is_remote(host) || is_wildcard(host)),
+        host: host.filter(|host| is_remote(host) && !is_wildcard(host)),
         launch,
-        keeper: keeper_of(pid),
+        manager: detect_manager(pid),
     })
 }
 
 /// Whether the database was started with `flag`.
-fn has(launch: &Launch, flag: &str) -> bool {
+fn has_flag(launch: &Launch, flag: &str) -> bool {
     launch.arguments.iter().any(|word| word == flag)
 }
 
@@ -294,7 +313,7 @@ fn user_name(user: u32) -> Option<String> {
 /// Returns the local address that routes to the database's peers, or else to the internet. Peers
 /// come first, because database hosts often have no default route. Connecting a UDP socket sends no
 /// packet.
-fn own_address(launch: &Launch) -> Option<IpAddr> {
+fn outbound_address(launch: &Launch) -> Option<IpAddr> {
     let peers = argument(&launch.arguments, &["--peers"]).unwrap_or_default();
     // The fallback is in TEST-NET-1, which is reserved and never assigned to a host.
     let mut others = peers.split(',').chain(["192.0.2.1:9"]);
@@ -317,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_are_read_however_they_are_written() {
+    fn argument_parses_all_flag_forms() {
         let words = |text: &str| {
             text.split_whitespace()
                 .map(str::to_owned)

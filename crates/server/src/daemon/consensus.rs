@@ -13,16 +13,16 @@ use tokio::runtime::{Builder, Runtime};
 const PRIORITY: i32 = -10;
 
 /// The Tokio runtime on which Raft runs. Dropping it stops its thread.
-pub struct Consensus(Option<Runtime>);
+pub struct RaftRuntime(Option<Runtime>);
 
-impl Consensus {
+impl RaftRuntime {
     pub fn start() -> io::Result<Self> {
         // One thread is enough. Its tasks take microseconds, less than it costs to wake a second
         // thread.
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("consensus")
-            .on_thread_start(come_first)
+            .on_thread_start(raise_priority)
             .enable_all()
             .build()?;
         Ok(Self(Some(runtime)))
@@ -33,13 +33,13 @@ impl Consensus {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
-        let ended = || io::Error::other("the Raft thread has stopped");
-        let runtime = self.0.as_ref().ok_or_else(ended)?;
+        let stopped = || io::Error::other("the Raft thread has stopped");
+        let runtime = self.0.as_ref().ok_or_else(stopped)?;
         runtime.spawn(work).await.map_err(io::Error::other)
     }
 }
 
-impl Drop for Consensus {
+impl Drop for RaftRuntime {
     fn drop(&mut self) {
         // Waiting would block the current thread, and the member has already been shut down.
         if let Some(runtime) = self.0.take() {
@@ -50,7 +50,7 @@ impl Drop for Consensus {
 
 /// Raises the calling thread's priority. This needs `CAP_SYS_NICE` or systemd's `LimitNICE=`.
 /// Without either, the thread keeps the default priority.
-fn come_first() {
+fn raise_priority() {
     // On Linux this affects only the calling thread, not the whole process.
     if let Err(error) = setpriority_process(None, PRIORITY) {
         tracing::debug!(%error, "failed to raise the priority of the Raft thread");

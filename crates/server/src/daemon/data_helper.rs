@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use aegis_updates_host::adapter::Adapter;
-use aegis_updates_host::link::Link;
+use aegis_updates_host::link::ClusterLink;
 use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::helper::{Helper, Job};
 use aegis_updates_host::protection::{Protector, helper};
@@ -39,9 +39,9 @@ pub fn protector(
     config_path: &Path,
     adapter: Arc<Adapter>,
     process: Arc<dyn ProcessManager>,
-    link: Arc<dyn Link>,
+    link: Arc<dyn ClusterLink>,
 ) -> Protector {
-    let (places, database) = (DataDirectory::of(config), &config.database);
+    let (dirs, database) = (DataDirectory::of(config), &config.database);
     let (path, is_supervised) = (config_path.to_owned(), process.uses_configured_launch());
     let configured_launch = move || {
         let config = load(&path, std::env::vars())
@@ -55,7 +55,7 @@ pub fn protector(
         link,
         helper: helper(config, config_path),
         install: database.install(),
-        binaries: vec![places.artifacts, places.backups],
+        binaries: vec![dirs.artifacts, dirs.backups],
         address: host::host_and_port(&database.address)
             .unwrap_or_default()
             .to_owned(),

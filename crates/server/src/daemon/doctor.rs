@@ -14,9 +14,9 @@ use aegis_updates_api::member::Consistency;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::limits::RECONNECT_GRACE;
 use aegis_updates_host::binary::archive::unpacked;
-use aegis_updates_host::binary::{require_writable, room};
+use aegis_updates_host::binary::{free_space, require_writable};
 use aegis_updates_host::install::Install;
-use aegis_updates_host::process::keeper::{Keeper, keeper_of};
+use aegis_updates_host::process::keeper::{DetectedManager, detect_manager};
 use aegis_updates_host::process::proc;
 use aegis_updates_host::{files, marker};
 use rustix::fs::StatVfsMountFlags;
@@ -29,23 +29,26 @@ use crate::config::database::Manager;
 use crate::config::{Config, DEFAULT_PATH};
 
 /// The minimum free space for the Raft log, releases and backups.
-const ROOM_LEAST: u64 = 1 << 30;
+const FREE_BYTES_MIN: u64 = 1 << 30;
 
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of one check. `problem` describes the failure and its fix, and is `None` if the check
 /// passed.
 pub struct Finding {
-    pub about: String,
-    pub wrong: Option<String>,
+    pub name: String,
+    pub problem: Option<String>,
 }
 
 /// Runs every check. Some of them block.
-pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
+pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut about = |about: &str, wrong: Option<String>| {
+    let mut about = |about: &str, problem: Option<String>| {
         let about = about.to_owned();
-        findings.push(Finding { about, wrong });
+        findings.push(Finding {
+            name: about,
+            problem,
+        });
     };
     let configured = check(config).iter().map(ToString::to_string).collect();
     let configured = [configured, host::problems(config)].concat();
@@ -59,9 +62,9 @@ pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
         ("listen.probes", config.listen.probes),
         ("listen.agent_check", config.listen.agent_check),
     ] {
-        about(&format!("{name} {address}"), taken(address, path));
+        about(&format!("{name} {address}"), check_port(address, path));
     }
-    of_host(config, path, &mut about);
+    run_host_checks(config, path, &mut about);
     match host::adapter(config) {
         Ok(adapter) => {
             let sample = adapter.health().await;
@@ -73,7 +76,7 @@ pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
     let cluster = identity.ok().flatten().map(|identity| identity.cluster);
     let is_member = cluster.is_some();
     let installed = config.database.install();
-    let owner = marker::owner(installed.replaced());
+    let owner = marker::owner(installed.swap_path());
     let owner = owner
         .ok()
         .flatten()
@@ -81,7 +84,7 @@ pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
     about(
         "ownership",
         owner.map(|owner| {
-            let marker = marker::path(installed.replaced());
+            let marker = marker::path(installed.swap_path());
             let marker = marker.display();
             format!(
                 "cluster {owner} manages this database. Check that node.data_dir is correct. If that \
@@ -90,13 +93,13 @@ pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
         }),
     );
     if is_member {
-        about("quorum", leaderless(config).await);
+        about("quorum", check_quorum(config).await);
     }
     let port = host::port(config).unwrap_or_default();
-    let pid = proc::serving(&installed, port);
-    let manager = match pid.and_then(unkept) {
-        None => silent_manager(config, path).await,
-        unkept => unkept,
+    let pid = proc::find_database(&installed, port);
+    let manager = match pid.and_then(check_manager_supported) {
+        None => check_process_manager(config, path).await,
+        check_manager_supported => check_manager_supported,
     };
     about("process manager", manager);
     findings
@@ -104,11 +107,11 @@ pub async fn examine(config: &Config, path: &Path) -> Vec<Finding> {
 
 /// Returns a function that runs the host checks for a plan preview and lists the problems. That
 /// function blocks.
-pub fn for_previews(config: Config, path: PathBuf) -> impl Fn() -> Vec<String> {
+pub fn preview_checks(config: Config, path: PathBuf) -> impl Fn() -> Vec<String> {
     move || {
         let mut all = Vec::new();
-        of_host(&config, &path, |about, wrong| {
-            all.extend(wrong.map(|wrong| format!("{about}: {wrong}")))
+        run_host_checks(&config, &path, |about, problem| {
+            all.extend(problem.map(|problem| format!("{about}: {problem}")))
         });
         all
     }
@@ -116,24 +119,24 @@ pub fn for_previews(config: Config, path: PathBuf) -> impl Fn() -> Vec<String> {
 
 /// Runs the checks for problems that can arise while the daemon is running and that health samples
 /// do not show.
-fn of_host(config: &Config, path: &Path, mut about: impl FnMut(&str, Option<String>)) {
-    about("configuration permissions", writable(path));
-    about(&who_reaches(config), unreached(config));
-    let places = DataDirectory::of(config);
+fn run_host_checks(config: &Config, path: &Path, mut about: impl FnMut(&str, Option<String>)) {
+    about("configuration permissions", check_config_permissions(path));
+    about(&member_address_label(config), check_member_address(config));
+    let dirs = DataDirectory::of(config);
     let installed = config.database.install();
-    let install = files::parent(installed.replaced());
+    let install = files::parent(installed.swap_path());
     about(
         &format!("install directory {}", install.display()),
-        not_writable(install).or_else(|| unlinked(&installed)),
+        check_writable(install).or_else(|| check_release_link(&installed)),
     );
     about(
-        &format!("disk space in {}", places.data_dir.display()),
-        no_room(&places.data_dir),
+        &format!("disk space in {}", dirs.data_dir.display()),
+        check_disk_space(&dirs.data_dir),
     );
-    about("clock", unsynchronised());
+    about("clock", check_clock());
 }
 
-fn unlinked(installed: &Install) -> Option<String> {
+fn check_release_link(installed: &Install) -> Option<String> {
     installed.link()?;
     let root = unpacked::root(installed);
     root.err().map(|error| error.to_string())
@@ -141,7 +144,7 @@ fn unlinked(installed: &Install) -> Option<String> {
 
 /// Checks that other users cannot modify the configuration, which specifies commands that run with
 /// the daemon's privileges.
-fn writable(path: &Path) -> Option<String> {
+fn check_config_permissions(path: &Path) -> Option<String> {
     let file = std::fs::metadata(path).ok()?;
     let (owner, mode) = (file.uid(), file.mode());
     let trusted = owner == 0 || owner == rustix::process::geteuid().as_raw();
@@ -153,13 +156,13 @@ fn writable(path: &Path) -> Option<String> {
 
 /// Queries an external process manager the same way as the daemon. The built-in supervisor is
 /// skipped, because the daemon starts it.
-async fn silent_manager(config: &Config, path: &Path) -> Option<String> {
+async fn check_process_manager(config: &Config, path: &Path) -> Option<String> {
     config.database.manager.filter(|it| *it != Manager::Own)?;
-    let manager = match host::process(config, path) {
+    let manager = match host::process_manager(config, path) {
         Ok(manager) => manager,
         Err(error) => return Some(error.to_string()),
     };
-    match manager.running().await {
+    match manager.find_process().await {
         Err(error) => Some(error.to_string()),
         Ok(Some(_)) => None,
         Ok(None) => {
@@ -169,7 +172,7 @@ async fn silent_manager(config: &Config, path: &Path) -> Option<String> {
                 Some(Manager::Pm2) => ("pm2 start", "pm2 logs"),
                 _ => return Some("the database is not running".to_owned()),
             };
-            Some(if manager.managed().await.is_held {
+            Some(if manager.manager_status().await.is_held {
                 format!(
                     "the database was stopped outside aegis-updates. Start it with `{start} {unit}`"
                 )
@@ -181,21 +184,21 @@ async fn silent_manager(config: &Config, path: &Path) -> Option<String> {
 }
 
 /// Asks the local daemon whether it is in contact with a majority. Passes if no daemon is running.
-async fn leaderless(config: &Config) -> Option<String> {
+async fn check_quorum(config: &Config) -> Option<String> {
     let client = Client::new(Settings {
         endpoints: vec![Endpoint::ControlSocket(config.node.control_socket.clone())],
         token: None,
         authority: None,
-        timeout: ASK_TIMEOUT,
+        timeout: REQUEST_TIMEOUT,
         consistency: Some(Consistency::Local),
         reason: None,
         request_key: None,
     });
     let cluster: Cluster = client.ok()?.get("/cluster").await.ok()?;
-    let silent = Millis(cluster.stale_ms?);
-    (silent > RECONNECT_GRACE).then(|| {
+    let stale_for = Millis(cluster.stale_ms?);
+    (stale_for > RECONNECT_GRACE).then(|| {
         format!(
-            "no contact with a majority of the members for {silent}. Start the daemons on the other \
+            "no contact with a majority of the members for {stale_for}. Start the daemons on the other \
              hosts. If most hosts are permanently lost, stop this daemon and run \
              `aegis-updates cluster recover`"
         )
@@ -203,7 +206,7 @@ async fn leaderless(config: &Config) -> Option<String> {
 }
 
 /// Returns the label of the member address check.
-fn who_reaches(config: &Config) -> String {
+fn member_address_label(config: &Config) -> String {
     let members = config.listen.members_address();
     if host_is_local(&members) {
         format!("member address {members} (single-host cluster only)")
@@ -213,61 +216,62 @@ fn who_reaches(config: &Config) -> String {
 }
 
 /// Checks that other hosts can reach the daemon if they can reach the database.
-fn unreached(config: &Config) -> Option<String> {
+fn check_member_address(config: &Config) -> Option<String> {
     let members = config.listen.members_address();
-    let is_apart = !host_is_local(&config.database.address);
-    (is_apart && host_is_local(&members)).then(|| {
+    let is_remote = !host_is_local(&config.database.address);
+    (is_remote && host_is_local(&members)).then(|| {
         format!("other hosts cannot reach this daemon at {members}. Set listen.members to an address that they can reach")
     })
 }
 
-fn taken(address: SocketAddr, config: &Path) -> Option<String> {
+fn check_port(address: SocketAddr, config: &Path) -> Option<String> {
     let error = TcpListener::bind(address).err()?;
     let holder = proc::listening(address.port()).ok()?.pid;
     let program = holder.and_then(proc::executable_path);
-    let words = holder.and_then(proc::command_line).unwrap_or_default();
-    let serves = words.get(1).is_some_and(|verb| verb == "serve");
-    let with = words.iter().skip_while(|word| *word != "--config").nth(1);
-    let with = with.map_or(Path::new(DEFAULT_PATH), Path::new);
+    let args = holder.and_then(proc::command_line).unwrap_or_default();
+    let serves = args.get(1).is_some_and(|verb| verb == "serve");
+    let holder_config = args.iter().skip_while(|arg| *arg != "--config").nth(1);
+    let holder_config = holder_config.map_or(Path::new(DEFAULT_PATH), Path::new);
     // The port is held by the daemon for this configuration.
-    if serves && (with == config || with.file_name() == config.file_name()) {
+    if serves && (holder_config == config || holder_config.file_name() == config.file_name()) {
         return None;
     }
     let holder = program.map_or_else(String::new, |path| format!(", held by {}", path.display()));
     Some(format!("{error}{holder}. Configure a different address"))
 }
 
-fn not_writable(directory: &Path) -> Option<String> {
+fn check_writable(directory: &Path) -> Option<String> {
     let error = require_writable(directory).err()?;
     Some(format!(
         "{error}. Releases cannot be installed. Run as root, or mount the directory read-write"
     ))
 }
 
-fn no_room(directory: &Path) -> Option<String> {
+fn check_disk_space(directory: &Path) -> Option<String> {
     let existing = directory.ancestors().find(|path| path.exists())?;
     let mount = rustix::fs::statvfs(existing).ok()?;
     if mount.f_flag.contains(StatVfsMountFlags::NOEXEC) {
         return Some("the file system is mounted noexec, so releases cannot be tested there. Set node.data_dir to a directory on another file system".to_owned());
     }
-    let free = room(existing).ok()?.bytes;
-    (free < ROOM_LEAST).then(|| format!("only {} MiB free. At least 1 GiB is needed", free >> 20))
+    let free = free_space(existing).ok()?.bytes;
+    (free < FREE_BYTES_MIN)
+        .then(|| format!("only {} MiB free. At least 1 GiB is needed", free >> 20))
 }
 
 /// Checks that the clock is synchronized. Passes if `timedatectl` is unavailable.
-fn unsynchronised() -> Option<String> {
+fn check_clock() -> Option<String> {
     let mut command = std::process::Command::new("timedatectl");
-    let said = command
+    let output = command
         .args(["show", "--property", "NTPSynchronized", "--value"])
         .output();
-    let said = String::from_utf8(said.ok()?.stdout).ok()?;
-    let wrong = "the system clock is not synchronized, and members must agree on the time. Run `timedatectl set-ntp true`";
-    (said.trim() == "no").then(|| wrong.to_owned())
+    let output = String::from_utf8(output.ok()?.stdout).ok()?;
+    let problem = "the system clock is not synchronized, and members must agree on the time. Run `timedatectl set-ntp true`";
+    (output.trim() == "no").then(|| problem.to_owned())
 }
 
-fn unkept(pid: u32) -> Option<String> {
-    match keeper_of(pid) {
-        Keeper::Other { program } => Some(format!(
+fn check_manager_supported(pid: u32) -> Option<String> {
+    match detect_manager(pid) {
+        DetectedManager::Other { program } => Some(format!(
             "the database is managed by `{program}`. Set database.manager = \"command\" and configure database.commands"
         )),
         _ => None,

@@ -12,7 +12,7 @@ use std::{fs, io};
 
 use aegis_updates_host::files;
 use aegis_updates_host::files::at;
-use aegis_updates_host::readiness::{Switch, serve_agent_check};
+use aegis_updates_host::readiness::{ReadinessSwitch, serve_agent_check};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -23,8 +23,8 @@ use super::error::Error;
 use crate::config::Config;
 use crate::control::member_service::MemberService;
 use crate::control::service::Service;
-use crate::http::api::Api;
-use crate::http::middleware::names::Names;
+use crate::http::api::ApiState;
+use crate::http::middleware::names::AllowedHosts;
 use crate::http::transport::certificate::Certificate;
 use crate::http::transport::listen;
 use crate::http::{probes, router};
@@ -34,19 +34,19 @@ const CONTROL_SOCKET_MODE: u32 = 0o660;
 
 /// How long to wait for a listen address to be assigned. After that the daemon exits, and its
 /// service manager restarts it.
-const ADDRESS_WITHIN: Duration = Duration::from_secs(30);
-const ADDRESS_AGAIN: Duration = Duration::from_millis(200);
+const BIND_TIMEOUT: Duration = Duration::from_secs(30);
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// How often the API certificate is reloaded. This is ample, because certificates are renewed weeks
 /// before they expire.
-const RENEW_EVERY: Duration = Duration::from_secs(60);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The bound sockets. They are bound before anything else starts, so that a port in use fails
 /// immediately.
 pub struct Listeners {
     api: TcpListener,
     tls: Option<Arc<Certificate>>,
-    names: Names,
+    names: AllowedHosts,
     probes: TcpListener,
     agent_check: TcpListener,
     control: UnixListener,
@@ -71,31 +71,31 @@ impl Listeners {
 }
 
 /// Returns the host names under which the API may be addressed.
-fn names(config: &Config) -> Names {
+fn names(config: &Config) -> AllowedHosts {
     if config.tls.is_some() {
-        return Names::Certified;
+        return AllowedHosts::CheckedByTls;
     }
     let listen = &config.listen;
     let advertised = url::Url::parse(&listen.api_address(false)).ok();
     let advertised = advertised.and_then(|url| Some(url.host_str()?.to_owned()));
     let own = advertised.into_iter().chain([config.node.name.to_string()]);
-    Names::Listed(own.chain(listen.page_names.clone()).collect())
+    AllowedHosts::Listed(own.chain(listen.page_names.clone()).collect())
 }
 
 /// Binds `address`, retrying while it is unassigned. During boot, the daemon can start before the
 /// network is configured.
 async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
-    let end = Instant::now() + ADDRESS_WITHIN;
-    let mut is_told = false;
+    let end = Instant::now() + BIND_TIMEOUT;
+    let mut has_warned = false;
     loop {
         match TcpListener::bind(address).await {
             Err(error)
                 if error.kind() == io::ErrorKind::AddrNotAvailable && Instant::now() < end =>
             {
-                if !std::mem::replace(&mut is_told, true) {
+                if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(%address, "the listen address is not assigned to this host yet; retrying");
                 }
-                sleep(ADDRESS_AGAIN).await;
+                sleep(BIND_RETRY_DELAY).await;
             }
             bound => return bound.map_err(|source| Error::Listen { address, source }),
         }
@@ -124,10 +124,10 @@ pub fn serve(
     work: &mut JoinSet<()>,
     listeners: Listeners,
     member_service: Arc<MemberService>,
-    switch: &Switch,
+    switch: &ReadinessSwitch,
     stop: &CancellationToken,
 ) -> Result<(), Error> {
-    let core: Arc<dyn Service> = member_service;
+    let service: Arc<dyn Service> = member_service;
     let Listeners {
         api,
         tls,
@@ -136,7 +136,7 @@ pub fn serve(
         agent_check,
         control,
     } = listeners;
-    let shared = Api::new(core, names);
+    let shared = ApiState::new(service, names);
     let routes = router::router(&shared);
     let acceptor = tls.as_ref().map(Certificate::acceptor);
     let acceptor = acceptor.transpose().map_err(Error::Tls)?;
@@ -146,12 +146,12 @@ pub fn serve(
         routes.clone(),
         stop.clone(),
     ));
-    work.spawn(renew(tls.clone(), stop.clone()));
+    work.spawn(reload_certificate(tls.clone(), stop.clone()));
     work.spawn(listen::serve_unix(control, routes, stop.clone()));
-    let listens = probes.local_addr().map(|address| address.ip());
-    let listens = listens.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-    let probed = probes::router(shared, tls.clone(), listens);
-    work.spawn(listen::serve_tcp(probes, None, probed, stop.clone()));
+    let probe_ip = probes.local_addr().map(|address| address.ip());
+    let probe_ip = probe_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+    let probe_routes = probes::router(shared, tls.clone(), probe_ip);
+    work.spawn(listen::serve_tcp(probes, None, probe_routes, stop.clone()));
     let (check, stop) = (serve_agent_check(agent_check, switch.clone()), stop.clone());
     work.spawn(async move {
         tokio::select! {
@@ -164,7 +164,7 @@ pub fn serve(
 
 /// Reloads the API certificate periodically and on SIGHUP. As with other daemons, SIGHUP does not
 /// stop the process.
-async fn renew(certificate: Option<Arc<Certificate>>, stop: CancellationToken) {
+async fn reload_certificate(certificate: Option<Arc<Certificate>>, stop: CancellationToken) {
     let Ok(mut hangup) = signal(SignalKind::hangup()) else {
         return stop.cancelled().await;
     };
@@ -173,12 +173,12 @@ async fn renew(certificate: Option<Arc<Certificate>>, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => return,
             _ = hangup.recv() => tracing::info!("reloading the API certificate"),
-            () = sleep(RENEW_EVERY), if certificate.is_some() => {}
+            () = sleep(RELOAD_INTERVAL), if certificate.is_some() => {}
         }
         let Some(certificate) = certificate.clone() else {
             continue;
         };
-        match files::off_runtime(move || certificate.refresh()).await {
+        match files::run_blocking(move || certificate.refresh()).await {
             Ok(is_new) => {
                 problem = None;
                 if is_new {

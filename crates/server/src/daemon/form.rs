@@ -17,24 +17,24 @@ use aegis_updates_core::state_machine::commands::{FormCluster, JoinCluster, Sett
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_host::marker;
 use aegis_updates_host::trust::Keyring;
-use aegis_updates_raft::network::{JOIN, ask_to_join};
+use aegis_updates_raft::network::{JOIN, request_join};
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use http::{Method, StatusCode};
 use hyper::body::Bytes;
 
 use super::chance;
 use super::data_directory::DataDirectory;
-use super::former::{self, Former};
-use super::identity::{self, Identity, Joining};
+use super::former::{self, FormerMember};
+use super::identity::{self, Identity, PendingJoin};
 use crate::config::Config;
 use crate::config::check::host_is_local;
-use crate::control::peers::wire::{self, Admitted, JoinAnswer, JoinAsk};
+use crate::control::peers::wire::{self, Admitted, JoinRequest, JoinResponse};
 use crate::control::service::WriteError;
 
 /// The member ID of the host that creates a cluster.
 const FOUNDER: MemberId = MemberId(1);
 /// The name of the first administrator's token.
-const FIRST_TOKEN: &str = "admin";
+const ADMIN_TOKEN_NAME: &str = "admin";
 /// Allows for one write, one signature and two network hops.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -78,14 +78,14 @@ pub enum Error {
 /// Writes the credentials and identity for a new cluster with this host as its only member.
 /// Generates a CA unless one is given.
 pub fn init(config: &Config, given: Option<Authority>) -> Result<Formed, Error> {
-    let places = DataDirectory::of(config);
+    let dirs = DataDirectory::of(config);
     Origins::parse(&config.cluster.url_allow).map_err(|error| Error::Origins(error.to_string()))?;
-    places.create().map_err(Error::Directories)?;
-    refuse_member(config)?;
-    if let Ok(Some(owner)) = marker::owner(config.database.install().replaced()) {
+    dirs.create().map_err(Error::Directories)?;
+    check_not_member(config)?;
+    if let Ok(Some(owner)) = marker::owner(config.database.install().swap_path()) {
         return Err(Error::Owned {
             cluster: owner,
-            marker: marker::path(config.database.install().replaced()),
+            marker: marker::path(config.database.install().swap_path()),
         });
     }
     let cluster = new_cluster_id(&config.cluster.name);
@@ -106,20 +106,20 @@ pub fn init(config: &Config, given: Option<Authority>) -> Result<Formed, Error> 
         key_pem: request.key_pem,
     };
     let ca_fingerprint = fingerprint(&authority.certificate_pem)?;
-    Authority::save(&[authority], &places.tls).map_err(Error::Credentials)?;
-    credentials.save(&places.tls).map_err(Error::Credentials)?;
+    Authority::save(&[authority], &dirs.tls).map_err(Error::Credentials)?;
+    credentials.save(&dirs.tls).map_err(Error::Credentials)?;
     let token = Secret::from_random(chance::bytes());
     let identity = Identity {
         cluster: cluster.clone(),
         member: FOUNDER,
         incarnation: 1,
         node: config.node.name.clone(),
-        founding: Some(founder(config, cluster, &token, key)),
+        founding: Some(form_command(config, cluster, &token, key)),
         established: false,
         recovered: false,
     };
     // The identity is written last, so that its presence implies that the other files are complete.
-    identity.save(&places.data_dir).map_err(Error::Identity)?;
+    identity.save(&dirs.data_dir).map_err(Error::Identity)?;
     Ok(Formed {
         identity,
         token,
@@ -127,7 +127,7 @@ pub fn init(config: &Config, given: Option<Authority>) -> Result<Formed, Error> 
     })
 }
 
-fn founder(config: &Config, cluster: String, token: &Secret, key: Digest) -> FormCluster {
+fn form_command(config: &Config, cluster: String, token: &Secret, key: Digest) -> FormCluster {
     FormCluster {
         cluster,
         node: config.node.name.clone(),
@@ -145,7 +145,7 @@ fn founder(config: &Config, cluster: String, token: &Secret, key: Digest) -> For
             voters_max: config.cluster.max_voters,
             ..Settings::default()
         },
-        token: Some((FIRST_TOKEN.to_owned(), token.hash())),
+        token: Some((ADMIN_TOKEN_NAME.to_owned(), token.hash())),
         version: None,
     }
 }
@@ -153,11 +153,11 @@ fn founder(config: &Config, cluster: String, token: &Secret, key: Digest) -> For
 /// Asks the cluster that issued `ticket` to admit this host, and saves the identity and
 /// certificates that it returns.
 pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Error> {
-    let places = DataDirectory::of(config);
-    places.create().map_err(Error::Directories)?;
-    let former = Former::find(config, ticket, &places)?;
-    let joining = joining(&places.data_dir)?;
-    let ask = JoinAsk {
+    let dirs = DataDirectory::of(config);
+    dirs.create().map_err(Error::Directories)?;
+    let former = FormerMember::find(config, ticket, &dirs)?;
+    let joining = joining(&dirs.data_dir)?;
+    let join_request = JoinRequest {
         joiner: JoinCluster {
             token: ticket.hash(),
             nonce: joining.nonce,
@@ -171,29 +171,29 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
         },
         csr_pem: joining.csr_pem.clone(),
         supports: Some(version::Supported::OURS),
-        owned_by: marker::owner(config.database.install().replaced())
+        owned_by: marker::owner(config.database.install().swap_path())
             .ok()
             .flatten(),
     };
-    let admitted = ask_cluster(config, ticket, &ask).await;
+    let admitted = send_join_request(config, ticket, &join_request).await;
     let admitted = match (admitted, &former) {
         (Err(Error::Refused(Refusal::NameTaken { .. })), Some(former)) => {
-            return Err(former.refusal(config));
+            return Err(former.already_member_error(config));
         }
         (admitted, _) => admitted?,
     };
     if let Some(former) = former {
-        let forgotten = former.forget(admitted.member, &places);
-        forgotten.map_err(Error::Former)?;
+        let cleared = former.clear_state(admitted.member, &dirs);
+        cleared.map_err(Error::Former)?;
     }
     let credentials = Credentials {
         authority_pem: admitted.authority_pem,
         certificate_pem: admitted.certificate_pem,
         key_pem: joining.key_pem,
     };
-    credentials.save(&places.tls).map_err(Error::Credentials)?;
+    credentials.save(&dirs.tls).map_err(Error::Credentials)?;
     if let Some(root) = &ticket.releases {
-        Keyring::expect(&places.trust, root).map_err(Error::Directories)?;
+        Keyring::set_expected_root(&dirs.trust, root).map_err(Error::Directories)?;
     }
     let identity = Identity {
         cluster: admitted.cluster,
@@ -204,19 +204,19 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
         established: false,
         recovered: false,
     };
-    identity.save(&places.data_dir).map_err(Error::Identity)?;
-    Joining::forget(&places.data_dir).map_err(Error::Identity)?;
+    identity.save(&dirs.data_dir).map_err(Error::Identity)?;
+    PendingJoin::remove(&dirs.data_dir).map_err(Error::Identity)?;
     Ok(identity)
 }
 
 /// Returns the nonce and key of an earlier attempt, or generates new ones and saves them before
 /// they are sent.
-fn joining(data_dir: &Path) -> Result<Joining, Error> {
-    if let Some(joining) = Joining::load(data_dir).map_err(Error::Identity)? {
+fn joining(data_dir: &Path) -> Result<PendingJoin, Error> {
+    if let Some(joining) = PendingJoin::load(data_dir).map_err(Error::Identity)? {
         return Ok(joining);
     }
     let request = Request::create().map_err(Error::Credentials)?;
-    let joining = Joining {
+    let joining = PendingJoin {
         nonce: Digest::from_bytes(chance::bytes()),
         csr_pem: request.csr_pem,
         key_pem: request.key_pem,
@@ -225,20 +225,20 @@ fn joining(data_dir: &Path) -> Result<Joining, Error> {
     Ok(joining)
 }
 
-async fn ask_cluster(
+async fn send_join_request(
     config: &Config,
     ticket: &JoinTicket,
-    ask: &JoinAsk,
+    join_request: &JoinRequest,
 ) -> Result<Admitted, Error> {
-    let body = wire::encode(ask).map_err(Error::Unreachable)?;
+    let body = wire::encode(join_request).map_err(Error::Unreachable)?;
     let request = http::Request::builder()
         .method(Method::POST)
         .uri(JOIN)
         .body(Bytes::from(body))
         .map_err(|error| Error::Unreachable(error.to_string()))?;
     let fingerprint = *ticket.ca_fingerprint.as_bytes();
-    let answer = ask_to_join(&ticket.peer, fingerprint, request, JOIN_TIMEOUT);
-    let answer = answer.await.map_err(|error| {
+    let response = request_join(&ticket.peer, fingerprint, request, JOIN_TIMEOUT);
+    let response = response.await.map_err(|error| {
         let peer = &ticket.peer;
         Error::Unreachable(if host_is_local(peer) {
 format!(
@@ -250,27 +250,27 @@ format!(
 error.to_string()
 })
     })?;
-    if answer.status() != StatusCode::OK {
-        let text = String::from_utf8_lossy(answer.body()).into_owned();
+    if response.status() != StatusCode::OK {
+        let text = String::from_utf8_lossy(response.body()).into_owned();
         return Err(Error::Unreachable(format!(
             "{} returned {}: {text}",
             ticket.peer,
-            answer.status()
+            response.status()
         )));
     }
-    match wire::decode(answer.body()).map_err(Error::Unreachable)? {
-        JoinAnswer::Admitted(admitted) => Ok(admitted),
-        JoinAnswer::OwnedByOther => Err(Error::Owned {
-            cluster: ask.owned_by.clone().unwrap_or_default(),
-            marker: marker::path(config.database.install().replaced()),
+    match wire::decode(response.body()).map_err(Error::Unreachable)? {
+        JoinResponse::Admitted(admitted) => Ok(admitted),
+        JoinResponse::OwnedByOther => Err(Error::Owned {
+            cluster: join_request.owned_by.clone().unwrap_or_default(),
+            marker: marker::path(config.database.install().swap_path()),
         }),
-        JoinAnswer::NotAdmitted(WriteError::Refused(refusal)) => Err(Error::Refused(refusal)),
-        JoinAnswer::NotAdmitted(error) => Err(Error::Unreachable(error.to_string())),
-        JoinAnswer::NoAuthority(reason) => Err(Error::Unreachable(reason)),
+        JoinResponse::NotAdmitted(WriteError::Refused(refusal)) => Err(Error::Refused(refusal)),
+        JoinResponse::NotAdmitted(error) => Err(Error::Unreachable(error.to_string())),
+        JoinResponse::NoAuthority(reason) => Err(Error::Unreachable(reason)),
     }
 }
 
-fn refuse_member(config: &Config) -> Result<(), Error> {
+fn check_not_member(config: &Config) -> Result<(), Error> {
     let data_dir = &config.node.data_dir;
     match Identity::load(data_dir, &config.node.name).map_err(Error::Identity)? {
         None => Ok(()),
@@ -283,7 +283,7 @@ fn refuse_member(config: &Config) -> Result<(), Error> {
 }
 
 fn key_of(csr_pem: &str) -> Result<Digest, Error> {
-    let key = pki::public_key(csr_pem).map_err(Error::Credentials)?;
+    let key = pki::public_key_hash(csr_pem).map_err(Error::Credentials)?;
     Ok(Digest::from_bytes(key))
 }
 

@@ -25,70 +25,70 @@ use crate::migration;
 
 /// How often the rejoin instructions are logged. The log may be rotated before an operator reads
 /// it.
-const SAY_AGAIN: Duration = Duration::from_secs(600);
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The state that an earlier membership left on this host.
-pub struct Former {
+pub struct FormerMember {
     identity: Identity,
     /// Keeps a daemon from running on this host.
-    _alone: ExecutorLock,
+    _lock: ExecutorLock,
 }
 
 #[derive(Debug)]
 pub enum Error {
     /// The executor lock is held by this host's daemon, or by an action that it started.
-    Runs(lock::Error),
+    DaemonRunning(lock::Error),
     Ledger(ledger_file::Error),
     Store(files::Error),
     Format(migration::Error),
 }
 
-impl Former {
+impl FormerMember {
     /// Returns `None` if this host has never been a member. Fails if it belongs to a different
     /// cluster than the join token.
     pub fn find(
         config: &Config,
         ticket: &JoinTicket,
-        places: &DataDirectory,
+        dirs: &DataDirectory,
     ) -> Result<Option<Self>, form::Error> {
-        let known = Identity::load(&places.data_dir, &config.node.name);
+        let known = Identity::load(&dirs.data_dir, &config.node.name);
         let Some(identity) = known.map_err(form::Error::Identity)? else {
             return Ok(None);
         };
-        let credentials = Credentials::load(&places.tls).map_err(form::Error::Credentials)?;
+        let credentials = Credentials::load(&dirs.tls).map_err(form::Error::Credentials)?;
         let authority = credentials.map(|own| form::fingerprint(&own.authority_pem));
         if authority.transpose()? != Some(ticket.ca_fingerprint) {
-            return Err(refusal(&identity, config));
+            return Err(member_error(&identity, config));
         }
         stored_format::prepare(config)
             .map_err(|error| form::Error::Former(Error::Format(error)))?;
-        let lock = ExecutorLock::take(&places.executor_lock());
-        let alone = lock.map_err(|error| form::Error::Former(Error::Runs(error)))?;
+        let lock = ExecutorLock::try_acquire(&dirs.executor_lock());
+        let held_lock = lock.map_err(|error| form::Error::Former(Error::DaemonRunning(error)))?;
         Ok(Some(Self {
             identity,
-            _alone: alone,
+            _lock: held_lock,
         }))
     }
 
     /// Returns the error for a host that the cluster has not removed yet.
-    pub fn refusal(&self, config: &Config) -> form::Error {
-        refusal(&self.identity, config)
+    pub fn already_member_error(&self, config: &Config) -> form::Error {
+        member_error(&self.identity, config)
     }
 
     /// Resets the ledger and deletes the old Raft store, after the cluster has admitted this host
     /// as `member`. Idempotent.
-    pub fn forget(self, member: MemberId, places: &DataDirectory) -> Result<(), Error> {
+    pub fn clear_state(self, member: MemberId, dirs: &DataDirectory) -> Result<(), Error> {
         // An earlier attempt already completed, and the store may now hold the new member's data.
         if self.identity.member == member {
             return Ok(());
         }
-        let file = LedgerFile::new(&places.ledger, &places.supervisor);
+        let file = LedgerFile::new(&dirs.ledger, &dirs.supervisor);
         let ledger = file.load(&self.identity.node).map_err(Error::Ledger)?;
-        let saved = file.save(&ledger.of_new_member());
+        let saved = file.save(&ledger.reset_for_new_member());
         saved.map_err(Error::Store)?;
-        match fs::remove_dir_all(&places.raft) {
+        match fs::remove_dir_all(&dirs.raft) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Error::Store(at("remove", &places.raft)(error)))
+                Err(Error::Store(at("remove", &dirs.raft)(error)))
             }
             _ => Ok(()),
         }
@@ -97,7 +97,10 @@ impl Former {
 
 /// Periodically logs how to rejoin while this member's store is outdated. Meanwhile, the host agent
 /// behaves as it does without a quorum.
-pub async fn name_the_way_out(mut participation: watch::Receiver<Participation>, node: NodeName) {
+pub async fn log_rejoin_instructions(
+    mut participation: watch::Receiver<Participation>,
+    node: NodeName,
+) {
     let outdated = |now: &Participation| *now == Participation::Outdated;
     while participation.wait_for(outdated).await.is_ok() {
         tracing::error!(
@@ -106,11 +109,11 @@ pub async fn name_the_way_out(mut participation: watch::Receiver<Participation>,
              and `aegis-updates cluster join-token` on another member. Then stop this daemon, run \
              `aegis-updates cluster join --join-token-file FILE` here, and start the daemon again"
         );
-        sleep(SAY_AGAIN).await;
+        sleep(LOG_INTERVAL).await;
     }
 }
 
-fn refusal(identity: &Identity, config: &Config) -> form::Error {
+fn member_error(identity: &Identity, config: &Config) -> form::Error {
     form::Error::Member {
         cluster: identity.cluster.clone(),
         node: identity.node.clone(),
@@ -121,7 +124,7 @@ fn refusal(identity: &Identity, config: &Config) -> form::Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Runs(error) => write!(
+            Self::DaemonRunning(error) => write!(
                 f,
                 "stop the daemon on this host before rejoining; the database will keep running ({error})"
             ),

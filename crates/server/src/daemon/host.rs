@@ -15,8 +15,10 @@ use aegis_updates_host::adapter::{Adapter, Aegis, Http, RejoinEvidence, aegis, h
 use aegis_updates_host::binary::Client;
 use aegis_updates_host::files::at;
 use aegis_updates_host::json_file::is_too_new;
-use aegis_updates_host::process::keeper::{Keeper, keeper_of};
-use aegis_updates_host::process::{Command, Outside, Own, Pm2, ProcessManager, Systemd, proc};
+use aegis_updates_host::process::keeper::{DetectedManager, detect_manager};
+use aegis_updates_host::process::{
+    BuiltinManager, CommandBackend, ExternalManager, Pm2, ProcessManager, Systemd, proc,
+};
 use aegis_updates_host::session::{Owner, ResourceLimits};
 use aegis_updates_host::trust::Keyring;
 use aegis_updates_host::{adapter, files, json_file, supervisor};
@@ -63,7 +65,7 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                 advertised: database
                     .address_advertised
                     .as_deref()
-                    .map(|told| host_and_port(told).map(str::to_owned))
+                    .map(|advertised| host_and_port(advertised).map(str::to_owned))
                     .transpose()?,
                 node_id: match &database.node_id {
                     Some(id) => id.clone(),
@@ -113,42 +115,59 @@ fn endpoint(configured: &database::Endpoint) -> http::Endpoint {
 }
 
 /// Builds the configured process manager, or detects one if none is configured. Blocking.
-pub fn process(config: &Config, config_path: &Path) -> Result<Arc<dyn ProcessManager>, Error> {
+pub fn process_manager(
+    config: &Config,
+    config_path: &Path,
+) -> Result<Arc<dyn ProcessManager>, Error> {
     let port = port(config).ok_or_else(|| Error::Address {
         address: config.database.address.clone(),
     })?;
-    let (database, places) = (&config.database, DataDirectory::of(config));
-    let kept = match database.manager {
-        Some(manager) => Kept {
+    let (database, dirs) = (&config.database, DataDirectory::of(config));
+    let selection = match database.manager {
+        Some(manager) => ManagerSelection {
             manager,
             unit: database.unit.clone().unwrap_or_default(),
             pm2_home: database.pm2_home.clone(),
         },
-        None => Kept::find(database, port, &places)?,
+        None => ManagerSelection::detect(database, port, &dirs)?,
     };
     let install = database.install();
-    let ledger = &places.ledger;
-    Ok(match kept.manager {
+    let ledger = &dirs.ledger;
+    Ok(match selection.manager {
         Manager::Own => {
-            let commands = supervisor_commands::of(config_path).map_err(Error::Io)?;
-            Arc::new(Own::new(supervisor_settings(config)?, port, commands))
+            let commands = supervisor_commands::candidates(config_path).map_err(Error::Io)?;
+            Arc::new(BuiltinManager::new(
+                supervisor_settings(config)?,
+                port,
+                commands,
+            ))
         }
-        Manager::Systemd => Arc::new(Outside::new(Systemd::new(&kept.unit), install, ledger)),
+        Manager::Systemd => Arc::new(ExternalManager::new(
+            Systemd::new(&selection.unit),
+            install,
+            ledger,
+        )),
         Manager::Pm2 => {
-            let home = kept.pm2_home.or_else(|| home_of(database.user.as_deref()));
+            let home = selection
+                .pm2_home
+                .or_else(|| default_pm2_home(database.user.as_deref()));
             let home = home.ok_or(Error::Pm2Home)?;
-            Arc::new(Outside::new(Pm2::new(kept.unit, home), install, ledger))
+            Arc::new(ExternalManager::new(
+                Pm2::new(selection.unit, home),
+                install,
+                ledger,
+            ))
         }
         Manager::Command => {
             let commands = database.commands.clone();
             let (start, status) = commands.map(|it| (it.start, it.status)).unwrap_or_default();
-            let command = Command {
+            let command = CommandBackend {
                 start,
                 status,
                 install: install.clone(),
                 port,
             };
-            Arc::new(Outside::new(command, install, ledger))
+            Arc::new(ExternalManager::new(command, install, ledger))
         }
     })
 }
@@ -156,7 +175,7 @@ pub fn process(config: &Config, config_path: &Path) -> Result<Arc<dyn ProcessMan
 /// The process manager to use. A detected one is saved in `manager.json`, for when the daemon
 /// starts while the database is down.
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
-struct Kept {
+struct ManagerSelection {
     manager: Manager,
     unit: String,
     pm2_home: Option<PathBuf>,
@@ -172,15 +191,15 @@ pub fn log_command(database: &Database) -> Option<String> {
     }
 }
 
-impl Kept {
-    fn find(database: &Database, port: u16, places: &DataDirectory) -> Result<Self, Error> {
-        let path = places.data_dir.join("manager.json");
+impl ManagerSelection {
+    fn detect(database: &Database, port: u16, dirs: &DataDirectory) -> Result<Self, Error> {
+        let path = dirs.data_dir.join("manager.json");
         let own = Self {
             manager: Manager::Own,
             unit: String::new(),
             pm2_home: None,
         };
-        let Some(pid) = proc::serving(&database.install(), port) else {
+        let Some(pid) = proc::find_database(&database.install(), port) else {
             return match json_file::read(&path) {
                 // Only a parse error has this kind. The file is rewritten when the database runs.
                 Err(error) if error.source.kind() == ErrorKind::Other && !is_too_new(&error) => {
@@ -189,19 +208,19 @@ impl Kept {
                 known => Ok(known.map_err(Error::Io)?.unwrap_or(own)),
             };
         };
-        let found = match keeper_of(pid) {
-            Keeper::Own | Keeper::Nobody => own,
-            Keeper::Systemd { unit } => Self {
+        let found = match detect_manager(pid) {
+            DetectedManager::Builtin | DetectedManager::Unmanaged => own,
+            DetectedManager::Systemd { unit } => Self {
                 manager: Manager::Systemd,
                 unit,
                 pm2_home: None,
             },
-            Keeper::Pm2 { name, home } => Self {
+            DetectedManager::Pm2 { name, home } => Self {
                 manager: Manager::Pm2,
                 unit: name,
                 pm2_home: Some(home),
             },
-            Keeper::Other { program } => return Err(Error::Keeper { program }),
+            DetectedManager::Other { program } => return Err(Error::Keeper { program }),
         };
         if found.manager != Manager::Own {
             let Self { manager, unit, .. } = &found;
@@ -218,11 +237,11 @@ impl Kept {
 }
 
 /// Returns the default `PM2_HOME` of `user`, or of the daemon's user.
-fn home_of(user: Option<&str>) -> Option<PathBuf> {
+fn default_pm2_home(user: Option<&str>) -> Option<PathBuf> {
     let home = match user {
         None => std::env::var_os("HOME")?.into(),
         Some(user) => {
-            let entry = said("getent", &["passwd", user])?;
+            let entry = command_output("getent", &["passwd", user])?;
             PathBuf::from(entry.split(':').nth(5)?)
         }
     };
@@ -238,7 +257,7 @@ pub fn port(config: &Config) -> Option<u16> {
 /// Builds the settings for the built-in supervisor (`run-database`).
 pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Error> {
     let database = &config.database;
-    let places = DataDirectory::of(config);
+    let dirs = DataDirectory::of(config);
     let mut environment = database.environment.clone();
     if let Some(path) = &database.environment_file {
         let text = std::fs::read_to_string(path).map_err(at("read", path));
@@ -249,18 +268,18 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
         })?);
     }
     let settings = supervisor::Settings::new(
-        places.supervisor,
+        dirs.supervisor,
         database.install_path.clone(),
         database.arguments.clone(),
     );
     Ok(supervisor::Settings {
-        backups: places.backups,
+        backups: dirs.backups,
         port: port(config),
         environment,
         release_link: database.release_link.clone(),
         working_dir: database.works_in(),
         log: database.log.clone(),
-        owner: database.user.as_deref().map(owner).transpose()?,
+        owner: database.user.as_deref().map(lookup_user).transpose()?,
         limits: ResourceLimits {
             open_files: database.open_files,
             ..ResourceLimits::default()
@@ -271,10 +290,11 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
 
 /// Looks up a user's IDs with `id`, which covers every user database that the system is configured
 /// for.
-fn owner(user: &str) -> Result<Owner, Error> {
+fn lookup_user(user: &str) -> Result<Owner, Error> {
     let numbers = |flag| {
-        let said = said("id", &[flag, "--", user])?;
-        let numbers: Result<Vec<u32>, _> = said.split_whitespace().map(str::parse).collect();
+        let command_output = command_output("id", &[flag, "--", user])?;
+        let numbers: Result<Vec<u32>, _> =
+            command_output.split_whitespace().map(str::parse).collect();
         numbers.ok()
     };
     let found = || {
@@ -290,7 +310,7 @@ fn owner(user: &str) -> Result<Owner, Error> {
 }
 
 /// Runs a command and returns its trimmed standard output if it succeeds.
-fn said(program: &str, arguments: &[&str]) -> Option<String> {
+fn command_output(program: &str, arguments: &[&str]) -> Option<String> {
     let output = std::process::Command::new(program).args(arguments).output();
     let output = output.ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -306,7 +326,7 @@ pub fn problems(config: &Config) -> Vec<String> {
     let failed = failed.map(|error| error.to_string());
     failed
         .chain(origins.map(|error| error.to_string()))
-        .chain(Keyring::problem(&config.origins))
+        .chain(Keyring::config_error(&config.origins))
         .collect()
 }
 
@@ -357,18 +377,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_has_all_the_groups_that_the_system_knows() {
-        let root = owner("root").unwrap();
+    fn lookup_user_returns_ids_and_groups() {
+        let root = lookup_user("root").unwrap();
         assert_eq!((root.user, root.group), (0, 0));
         assert!(root.groups.contains(&0));
         assert!(matches!(
-            owner("nobody-of-this-name"),
+            lookup_user("nobody-of-this-name"),
             Err(Error::UnknownUser { .. })
         ));
     }
 
     #[test]
-    fn an_address_names_host_and_port() {
+    fn host_and_port_requires_a_port() {
         assert_eq!(
             host_and_port("http://127.0.0.1:9090/").unwrap(),
             "127.0.0.1:9090"

@@ -37,7 +37,7 @@ pub struct Identity {
 /// The contents of `joining.json`, saved before the join request so that a retry is recognized as
 /// the same host. It contains a private key, so it does not implement `Debug`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Joining {
+pub struct PendingJoin {
     pub nonce: Digest,
     pub csr_pem: String,
     pub key_pem: String,
@@ -85,7 +85,7 @@ impl Identity {
     }
 }
 
-impl Joining {
+impl PendingJoin {
     pub fn load(data_dir: &Path) -> Result<Option<Self>, Error> {
         read(&joining_path(data_dir))
     }
@@ -99,7 +99,7 @@ impl Joining {
 
     /// Deletes the file after a successful join, when the nonce and the copy of the key are no
     /// longer needed.
-    pub fn forget(data_dir: &Path) -> Result<(), Error> {
+    pub fn remove(data_dir: &Path) -> Result<(), Error> {
         fail_point("joining.forget");
         files::remove_durably(&joining_path(data_dir)).map_err(Error::Io)
     }

@@ -16,17 +16,17 @@ use crate::config::Config;
 /// returns a list to show the user. Fails if the daemon is running. Most of its file operations
 /// block.
 pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
-    let places = DataDirectory::of(config);
-    let named = |error: files::Error| format!("{error}: {}", error.source);
-    let known = Identity::load(&places.data_dir, &config.node.name);
+    let dirs = DataDirectory::of(config);
+    let describe = |error: files::Error| format!("{error}: {}", error.source);
+    let known = Identity::load(&dirs.data_dir, &config.node.name);
     let Some(identity) = known.map_err(|error| error.to_string())? else {
         return Err(format!(
             "this host is not a member of a cluster (no member identity in {})",
-            places.data_dir.display()
+            dirs.data_dir.display()
         ));
     };
-    let lock = ExecutorLock::take(&places.executor_lock());
-    let _alone = lock.map_err(|error| {
+    let lock = ExecutorLock::try_acquire(&dirs.executor_lock());
+    let _lock = lock.map_err(|error| {
         format!("stop the daemon on this host first; the database will keep running ({error})")
     })?;
     let install = config.database.install();
@@ -34,23 +34,23 @@ pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
     discarded.map_err(|error| error.to_string())?;
     let pruned = binary::archive::unpacked::prune(&install, &BTreeSet::new(), 0);
     pruned.map_err(|error| error.to_string())?;
-    let replaced = install.replaced();
+    let replaced = install.swap_path();
     marker::release(replaced, &identity.cluster).map_err(|error| error.to_string())?;
-    for gone in [&places.data_dir, &config.node.control_socket] {
-        let removed = if gone.is_dir() {
-            fs::remove_dir_all(gone)
+    for path in [&dirs.data_dir, &config.node.control_socket] {
+        let removed = if path.is_dir() {
+            fs::remove_dir_all(path)
         } else {
-            fs::remove_file(gone)
+            fs::remove_file(path)
         };
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(named(at("remove", gone)(error)));
+                return Err(describe(at("remove", path)(error)));
             }
             _ => {}
         }
     }
     Ok(vec![
-        places.data_dir.display().to_string(),
+        dirs.data_dir.display().to_string(),
         format!("the ownership marker next to {}", replaced.display()),
     ])
 }

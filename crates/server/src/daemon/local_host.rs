@@ -7,23 +7,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::address::without_secrets;
+use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::origins::{Origins, archive_at};
+use aegis_updates_core::plans::origins::{Origins, archive_digest};
 use aegis_updates_core::releases::repository::Repository;
-use aegis_updates_core::state_machine::commands::MoveNode;
+use aegis_updates_core::state_machine::commands::UpdateAddresses;
 use aegis_updates_host::adapter::{Adapter, Peer};
-use aegis_updates_host::binary::fetch::shared::{BEHIND_ALL, Piece, piece};
+use aegis_updates_host::binary::fetch::shared::{OFFSET_PAST_END, Piece, piece};
 use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_host::binary::{
-    Client, Error, Limits, archive, download_binary, published_digest, require_writable, room,
+    Client, Error, Limits, archive, download_binary, free_space, published_digest, require_writable,
 };
-use aegis_updates_host::executor::{PROGRAM_ALONE, Places};
+use aegis_updates_host::executor::{HostPaths, SINGLE_BINARY_RELEASE};
 use aegis_updates_host::protection::preview::DataPreview;
-use aegis_updates_host::readiness::{State, Switch};
+use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::supervisor::log;
-use aegis_updates_host::trust::Read;
-use aegis_updates_host::trust::files::Files;
+use aegis_updates_host::trust::VerifiedRepository;
+use aegis_updates_host::trust::files::MetadataSource;
 use aegis_updates_host::{files, trust};
 use aegis_updates_raft::pki::{self, Authority};
 use futures_util::future::BoxFuture;
@@ -39,17 +39,17 @@ use crate::control::reconciler::Probe;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long a request waits for an archive. After that the download continues in the background,
 /// and the caller is told to retry.
-const FETCHED_WITHIN: Duration = Duration::from_secs(5);
+const ARCHIVE_WAIT: Duration = Duration::from_secs(5);
 /// Serializes archive downloads, so that a retry or a concurrent request reuses the first download.
-static ONE_ARCHIVE: Mutex<()> = Mutex::const_new(());
+static ARCHIVE_LOCK: Mutex<()> = Mutex::const_new(());
 /// Shorter than the preview's timeout for this host, so that the preview receives the error.
 const SIZE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-pub struct Host {
-    pub switch: Switch,
-    pub places: Places,
+pub struct DaemonHost {
+    pub switch: ReadinessSwitch,
+    pub places: HostPaths,
     /// The addresses in the current configuration.
-    pub addresses: MoveNode,
+    pub addresses: UpdateAddresses,
     /// The directory with this member's certificates and keys.
     pub tls: PathBuf,
     /// The database's log file under the built-in supervisor.
@@ -62,16 +62,20 @@ pub struct Host {
     pub data: Option<DataPreview>,
 }
 
-impl LocalHost for Host {
-    fn look(&self, ask: HostCheckRequest, origins: Vec<String>) -> BoxFuture<'_, HostCheck> {
+impl LocalHost for DaemonHost {
+    fn check_release(
+        &self,
+        request: HostCheckRequest,
+        origins: Vec<String>,
+    ) -> BoxFuture<'_, HostCheck> {
         Box::pin(async move {
             let doctor = self.doctor.clone();
-            let wrong = timeout(SIZE_TIMEOUT, tokio::task::spawn_blocking(move || doctor()));
+            let problems = timeout(SIZE_TIMEOUT, tokio::task::spawn_blocking(move || doctor()));
             let install = &self.places.install;
-            let archive = archive_at(&ask.url).filter(|_| install.link().is_some());
-            let unfit = match require_writable(files::parent(install.replaced())) {
+            let archive = archive_digest(&request.url).filter(|_| install.link().is_some());
+            let unfit = match require_writable(files::parent(install.swap_path())) {
                 Ok(()) if install.link().is_some() && archive.is_none() => {
-                    Some(PROGRAM_ALONE.to_owned())
+                    Some(SINGLE_BINARY_RELEASE.to_owned())
                 }
                 Ok(()) => None,
                 Err(error) => Some(match error.source() {
@@ -79,18 +83,22 @@ impl LocalHost for Host {
                     None => error.to_string(),
                 }),
             };
-            let piece = self.piece(archive.unwrap_or(ask.sha256), BEHIND_ALL).await;
+            let piece = self
+                .read_chunk(archive.unwrap_or(request.sha256), OFFSET_PAST_END)
+                .await;
             let has_bytes = piece.and_then(|piece| piece.size);
             let artifact = match (&unfit, has_bytes) {
-                (None, None) => Some(self.size(&ask.url, origins).await),
+                (None, None) => Some(self.size(&request.url, origins).await),
                 _ => None,
             };
             HostCheck {
-                disk_free_bytes: room(&self.places.artifacts).ok().map(|room| room.bytes),
+                disk_free_bytes: free_space(&self.places.artifacts)
+                    .ok()
+                    .map(|room| room.bytes),
                 unfit,
                 artifact,
                 has_bytes,
-                wrong: wrong.await.ok().and_then(Result::ok).unwrap_or_default(),
+                wrong: problems.await.ok().and_then(Result::ok).unwrap_or_default(),
             }
         })
     }
@@ -116,7 +124,7 @@ impl LocalHost for Host {
         })
     }
 
-    fn program_in(
+    fn binary_digest_in_archive(
         &self,
         url: String,
         archive: Digest,
@@ -129,12 +137,13 @@ impl LocalHost for Host {
             // Spawned so that the download continues after the timeout, and a retry finds it
             // further along.
             let fetching = tokio::spawn(async move {
-                let _one = ONE_ARCHIVE.lock().await;
+                let _guard = ARCHIVE_LOCK.lock().await;
                 let limits = Limits::default();
-                let there = download_binary(&client, &url, &artifacts, &archive, &limits).await?;
-                archive::program(there.path, archive, installed).await
+                let downloaded =
+                    download_binary(&client, &url, &artifacts, &archive, &limits).await?;
+                archive::program(downloaded.path, archive, installed).await
             });
-            match timeout(FETCHED_WITHIN, fetching).await {
+            match timeout(ARCHIVE_WAIT, fetching).await {
                 Ok(Ok(Ok(program))) => Ok(Some(program)),
                 Ok(Ok(Err(Error::Busy { .. }))) | Err(_) => Ok(None),
                 Ok(Ok(Err(error))) => Err(error.to_string()),
@@ -143,23 +152,23 @@ impl LocalHost for Host {
         })
     }
 
-    fn keep_artifact(
+    fn store_artifact(
         &self,
         sha256: Digest,
         upload: Upload,
     ) -> BoxFuture<'_, Result<Digest, String>> {
         Box::pin(async move {
             if !self.shares() {
-                upload.pass_over().await;
+                upload.discard_body().await;
                 return Err(
                     "this host does not share releases with its peers (origins.shares is false); upload to another host"
                         .to_owned(),
                 );
             }
-            let kept = upload.keep(&self.places.artifacts, &sha256).await;
-            let kept = kept.map_err(|error| error.to_string())?;
+            let stored = upload.store(&self.places.artifacts, &sha256).await;
+            let stored = stored.map_err(|error| error.to_string())?;
             let installed = self.places.install.program().to_owned();
-            let program = archive::program(kept, sha256, installed).await;
+            let program = archive::program(stored, sha256, installed).await;
             program.map_err(|error| error.to_string())
         })
     }
@@ -169,18 +178,20 @@ impl LocalHost for Host {
         repository: Repository,
         origins: Option<Vec<String>>,
         wall_ms: u64,
-    ) -> BoxFuture<'_, Result<Read, trust::Error>> {
+    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
         Box::pin(async move {
             let files = match origins {
-                Some(origins) => Files::from(self.client(origins).map_err(trust::Error::Unread)?),
-                None => Files::Kept(repository.metadata.files.clone().into()),
+                Some(origins) => {
+                    MetadataSource::from(self.client(origins).map_err(trust::Error::Unreadable)?)
+                }
+                None => MetadataSource::Kept(repository.metadata.files.clone().into()),
             };
             let keyring = &self.places.keyring;
-            keyring.newest(&repository, files, wall_ms).await
+            keyring.read_repository(&repository, files, wall_ms).await
         })
     }
 
-    fn piece(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
+    fn read_chunk(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
         let places = [&*self.places.artifacts, &*self.places.backups];
         Box::pin(async move {
             if self.shares() {
@@ -193,7 +204,7 @@ impl LocalHost for Host {
 
     fn database_log(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
         let (path, command) = (self.log.clone(), self.log_command.clone());
-        Box::pin(files::off_runtime(move || {
+        Box::pin(files::run_blocking(move || {
             if let Some(command) = command {
                 return Err(format!(
                     "its process manager keeps the log; run `{command}` on that host"
@@ -204,27 +215,27 @@ impl LocalHost for Host {
     }
 
     fn database_ready(&self) -> bool {
-        self.switch.now().state == State::Ready
+        self.switch.current().state == State::Ready
     }
 
-    fn addresses(&self) -> Option<MoveNode> {
+    fn addresses(&self) -> Option<UpdateAddresses> {
         Some(self.addresses.clone())
     }
 
-    fn keep(&self, keys: &Keys) -> Result<(), pki::Error> {
+    fn save_keys(&self, keys: &Keys) -> Result<(), pki::Error> {
         Authority::save(&keys.authorities, &self.tls)?;
         keys.credentials.save(&self.tls)
     }
 }
 
-impl Host {
+impl DaemonHost {
     fn shares(&self) -> bool {
-        self.places.reach.shares.unwrap_or(true)
+        self.places.fetch_config.shares.unwrap_or(true)
     }
 
     fn client(&self, origins: Vec<String>) -> Result<Client, String> {
         let origins = Origins::parse(origins).map_err(|error| error.to_string())?;
-        let client = Client::new(origins, &self.places.reach, CONNECT_TIMEOUT);
+        let client = Client::new(origins, &self.places.fetch_config, CONNECT_TIMEOUT);
         client.map_err(|error| error.to_string())
     }
 
@@ -234,7 +245,7 @@ impl Host {
             Ok(size) => size.map_err(|error| error.to_string()),
             Err(_) => Err(format!(
                 "{} did not respond within {SIZE_TIMEOUT:?}; the download itself has a longer timeout",
-                without_secrets(url)
+                redact_url(url)
             )),
         }
     }
@@ -263,36 +274,36 @@ pub fn probe(adapter: Arc<Adapter>) -> Probe {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host::binary::Reach;
+    use aegis_updates_host::binary::FetchConfig;
     use aegis_updates_host::trust::Keyring;
 
     use super::*;
 
     #[tokio::test]
-    async fn a_host_that_shares_nothing_gives_no_piece_of_what_it_has() {
+    async fn chunks_are_not_served_when_sharing_is_disabled() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().to_owned();
         let digest = Digest::of(b"program");
         std::fs::write(path.join(digest.to_string()), b"program").unwrap();
-        for (shares, gives) in [(None, true), (Some(true), true), (Some(false), false)] {
-            let reach = Reach {
+        for (shares, is_served) in [(None, true), (Some(true), true), (Some(false), false)] {
+            let reach = FetchConfig {
                 shares,
-                ..Reach::default()
+                ..FetchConfig::default()
             };
-            let host = Host {
+            let host = DaemonHost {
                 doctor: Arc::new(Vec::new),
                 data: None,
-                switch: Switch::new(State::Ready, ""),
-                places: Places {
+                switch: ReadinessSwitch::new(State::Ready, ""),
+                places: HostPaths {
                     install: path.join("server").into(),
                     artifacts: path.clone(),
                     backups: path.clone(),
                     data: None,
                     port: 1,
                     keyring: Keyring::new(path.clone(), &reach),
-                    reach,
+                    fetch_config: reach,
                 },
-                addresses: MoveNode {
+                addresses: UpdateAddresses {
                     node: "n1".parse().unwrap(),
                     address: String::new(),
                     api: String::new(),
@@ -302,7 +313,7 @@ mod tests {
                 log: path.clone(),
                 log_command: None,
             };
-            assert_eq!(host.piece(digest, 0).await.is_some(), gives);
+            assert_eq!(host.read_chunk(digest, 0).await.is_some(), is_served);
         }
     }
 }

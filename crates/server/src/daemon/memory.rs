@@ -9,20 +9,20 @@ use rustix::mm::{Advice, madvise};
 use tokio::time::sleep;
 
 /// By this time, the daemon has joined the Raft group and found its database.
-const START: Duration = Duration::from_secs(15);
+const STARTUP_DELAY: Duration = Duration::from_secs(15);
 
-pub async fn settle() {
-    sleep(START).await;
-    if let Err(error) = forget_start() {
+pub async fn trim_after_startup() {
+    sleep(STARTUP_DELAY).await;
+    if let Err(error) = release_code_pages() {
         tracing::debug!(%error, "failed to release memory used during startup");
     }
 }
 
 /// Drops the resident code pages of the binary and its libraries. Pages that are still needed are
 /// faulted back in from the page cache.
-fn forget_start() -> io::Result<()> {
+fn release_code_pages() -> io::Result<()> {
     let maps = fs::read_to_string("/proc/self/maps")?;
-    for (start, length) in maps.lines().filter_map(code) {
+    for (start, length) in maps.lines().filter_map(parse_code_mapping) {
         // SAFETY: These mappings are file-backed and never written, so their contents are the same
         // when they are faulted back in.
         #[expect(unsafe_code, reason = "no safe function says it")]
@@ -39,14 +39,14 @@ fn forget_start() -> io::Result<()> {
 
 /// Parses a line of `/proc/PID/maps`. Returns the start and length if it is a read-only, executable
 /// file mapping.
-fn code(line: &str) -> Option<(usize, usize)> {
+fn parse_code_mapping(line: &str) -> Option<(usize, usize)> {
     let mut fields = line.split_whitespace();
-    let (range, rights) = (fields.next()?, fields.next()?);
+    let (range, permissions) = (fields.next()?, fields.next()?);
     let inode = fields.nth(2)?;
     let (start, end) = range.split_once('-')?;
     let start = usize::from_str_radix(start, 16).ok()?;
     let end = usize::from_str_radix(end, 16).ok()?;
-    (rights == "r-xp" && inode != "0").then_some((start, end - start))
+    (permissions == "r-xp" && inode != "0").then_some((start, end - start))
 }
 
 #[cfg(test)]
@@ -54,22 +54,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_code_of_files_is_given_back_and_it_runs_on() {
-        let line = |rights: &str, inode: u64| {
+    fn releases_only_file_backed_code_pages() {
+        let line = |permissions: &str, inode: u64| {
             format!(
-                "55a66cac5000-55a66cac7000 {rights} 00565000 fe:00 {inode}   /usr/bin/x (deleted)"
+                "55a66cac5000-55a66cac7000 {permissions} 00565000 fe:00 {inode}   /usr/bin/x (deleted)"
             )
         };
-        assert_eq!(code(&line("r-xp", 7)), Some((0x55a6_6cac_5000, 0x2000)));
-        for kept in [
+        assert_eq!(
+            parse_code_mapping(&line("r-xp", 7)),
+            Some((0x55a6_6cac_5000, 0x2000))
+        );
+        for ignored in [
             line("r--p", 7),
             line("rw-p", 7),
             line("r-xp", 0),
             String::new(),
         ] {
-            assert_eq!(code(&kept), None, "{kept}");
+            assert_eq!(parse_code_mapping(&ignored), None, "{ignored}");
         }
         // This also drops the pages of the running test, which must continue.
-        forget_start().unwrap();
+        release_code_pages().unwrap();
     }
 }

@@ -20,20 +20,20 @@ use super::stored_format;
 use crate::config::Config;
 
 /// A host that is powered off never responds, so connection attempts need a timeout.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The stopped member from which the cluster is recovered.
 pub struct Survivor {
     /// The identity after recovery, with the next incarnation number.
     next: Identity,
-    places: DataDirectory,
+    dirs: DataDirectory,
     authority: Authority,
     credentials: Credentials,
     /// `None` if an interrupted attempt has already recovered the store.
     store: Option<Store>,
     host: String,
     /// Keeps a daemon from running on this host.
-    _alone: ExecutorLock,
+    _lock: ExecutorLock,
 }
 
 impl Survivor {
@@ -41,23 +41,23 @@ impl Survivor {
     /// from migrating a data directory in stored format 1. Blocking.
     pub fn find(config: &Config) -> Result<Self, String> {
         stored_format::prepare(config).map_err(|error| error.to_string())?;
-        let places = DataDirectory::of(config);
-        let known = Identity::load(&places.data_dir, &config.node.name);
+        let dirs = DataDirectory::of(config);
+        let known = Identity::load(&dirs.data_dir, &config.node.name);
         let Some(identity) = known.map_err(|error| error.to_string())? else {
-            let path = places.data_dir.display();
+            let path = dirs.data_dir.display();
             return Err(format!(
                 "this host is not a member of a cluster (no member identity in {path})"
             ));
         };
-        let lock = ExecutorLock::take(&places.executor_lock());
-        let alone = lock.map_err(|error| {
+        let lock = ExecutorLock::try_acquire(&dirs.executor_lock());
+        let held_lock = lock.map_err(|error| {
             format!("stop the daemon on this host first; the database will keep running ({error})")
         })?;
         let failed = |error: pki::Error| error.to_string();
-        let credentials = Credentials::load(&places.tls).map_err(failed)?;
+        let credentials = Credentials::load(&dirs.tls).map_err(failed)?;
         let credentials = credentials.ok_or("this member's certificate is missing")?;
         // During a CA rotation there can be two CAs, and this host may not trust the new one yet.
-        let mut held = Authority::load(&places.tls).map_err(failed)?.into_iter();
+        let mut held = Authority::load(&dirs.tls).map_err(failed)?.into_iter();
         let authority = held.find(|held| credentials.trusts(held)).ok_or(
             "this host was never a voter, so it does not have the CA key; recover from a host that was a voter",
         )?;
@@ -68,7 +68,7 @@ impl Survivor {
         };
         let open = |identity: &Identity| {
             let fatal = Fatal::new(|reason| tracing::error!(reason, "the Raft store failed"));
-            Store::open(&places.raft, identity.store(), Presence::MustExist, fatal)
+            Store::open(&dirs.raft, identity.store(), Presence::MustExist, fatal)
         };
         let store = match open(&identity) {
             Ok(store) => Some(store),
@@ -81,8 +81,8 @@ impl Survivor {
             credentials,
             store,
             host: host_of(&config.listen.members_address()),
-            _alone: alone,
-            places,
+            _lock: held_lock,
+            dirs,
         })
     }
 
@@ -93,7 +93,7 @@ impl Survivor {
     /// Returns the other reachable voters if they form a majority with this host, and otherwise an
     /// empty list. With such a majority, recovery is unnecessary and would create a second cluster.
     /// Blocking.
-    pub fn others(&self) -> Vec<String> {
+    pub fn reachable_majority(&self) -> Vec<String> {
         let membership = self
             .store
             .as_ref()
@@ -107,12 +107,12 @@ impl Survivor {
                 .to_socket_addrs()
                 .ok()
                 .and_then(|mut all| all.next());
-            found.is_some_and(|found| TcpStream::connect_timeout(&found, ANSWER_MAX).is_ok())
+            found.is_some_and(|found| TcpStream::connect_timeout(&found, CONNECT_TIMEOUT).is_ok())
         };
-        let there = nodes.filter(|node| listens(&node.peer_addr));
-        let there: Vec<String> = there.map(|node| node.name.clone()).collect();
-        if (there.len() + 1) * 2 > voters.len() && !there.is_empty() {
-            there
+        let reachable = nodes.filter(|node| listens(&node.peer_addr));
+        let reachable: Vec<String> = reachable.map(|node| node.name.clone()).collect();
+        if (reachable.len() + 1) * 2 > voters.len() && !reachable.is_empty() {
+            reachable
         } else {
             Vec::new()
         }
@@ -120,19 +120,22 @@ impl Survivor {
 
     /// Returns the term and index of the last log entry, by which an operator compares surviving
     /// hosts.
-    pub fn newest(&self) -> Option<(u64, u64)> {
-        self.store.as_ref()?.newest()
+    pub fn last_entry(&self) -> Option<(u64, u64)> {
+        self.store.as_ref()?.last_term_and_index()
     }
 
     /// Performs the recovery, which cannot be undone. Blocking.
-    pub fn go_on(self) -> Result<(), String> {
+    pub fn recover(self) -> Result<(), String> {
         if let Some(store) = self.store {
             store.recover().map_err(|error| error.to_string())?;
         }
-        let tls = &self.places.tls;
+        let tls = &self.dirs.tls;
         let failed = |error: pki::Error| error.to_string();
-        let request = Request::again(&self.credentials).map_err(failed)?;
-        let (group, member) = (self.next.store().group(), self.next.member.0);
+        let request = Request::for_existing_key(&self.credentials).map_err(failed)?;
+        let (group, member) = (
+            self.next.store().certificate_cluster_name(),
+            self.next.member.0,
+        );
         let certificate_pem = self
             .authority
             .issue(&request.csr_pem, &group, member, &[self.host], wall_now())
@@ -142,7 +145,7 @@ impl Survivor {
             ..self.credentials
         };
         credentials.save(tls).map_err(failed)?;
-        let saved = self.next.save(&self.places.data_dir);
+        let saved = self.next.save(&self.dirs.data_dir);
         saved.map_err(|error| error.to_string())
     }
 }

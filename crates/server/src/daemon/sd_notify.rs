@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_heard_at_a_path_and_at_a_name() {
+    fn sends_to_path_and_abstract_sockets() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("notify");
         let name = format!("aegis-updates-{}", std::process::id());
@@ -43,9 +43,9 @@ mod tests {
             ),
         ] {
             send(&to, b"READY=1").unwrap();
-            let mut heard = [0; 16];
-            let length = socket.recv(&mut heard).unwrap();
-            assert_eq!(&heard[..length], b"READY=1");
+            let mut received = [0; 16];
+            let length = socket.recv(&mut received).unwrap();
+            assert_eq!(&received[..length], b"READY=1");
         }
     }
 }

@@ -10,18 +10,20 @@ use std::time::Duration;
 use aegis_updates_core::access::secret::JoinTicket;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::version::Supported;
-use aegis_updates_core::state_machine::commands::{Command, FormCluster, MoveNode, RecoverCluster};
+use aegis_updates_core::state_machine::commands::{
+    Command, FormCluster, RecoverCluster, UpdateAddresses,
+};
 use aegis_updates_core::state_machine::state;
 use aegis_updates_host::adapter::Adapter;
-use aegis_updates_host::data::Data;
-use aegis_updates_host::link::Link;
+use aegis_updates_host::data::DatabaseDataDir;
+use aegis_updates_host::link::ClusterLink;
 use aegis_updates_host::protection::preview::DataPreview;
-use aegis_updates_host::readiness::{State, Switch};
+use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::trust::Keyring;
 use aegis_updates_host::{executor, ledger_file, marker};
 use aegis_updates_raft::application::Node as Seat;
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::member::{self, Member, Peers, Timing};
+use aegis_updates_raft::member::{self, Member, PeerSettings, Timing};
 use aegis_updates_raft::pki::{Authority, Credentials};
 use aegis_updates_raft::platform::TcpListener;
 use aegis_updates_raft::store::{HostClock, Presence, Store, SystemClock};
@@ -31,7 +33,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::consensus::Consensus;
+use super::consensus::RaftRuntime;
 use super::data_directory::DataDirectory;
 use super::error::{EXIT_STORAGE, Error};
 use super::faces::{self, Listeners};
@@ -39,25 +41,25 @@ use super::form::{self, fingerprint};
 use super::identity::Identity;
 use super::{former, host, local_host, memory, sd_notify, stored_format, worker};
 use crate::config::Config;
-use crate::control::evidence::Evidence;
-use crate::control::machine::{Machine, Published};
+use crate::control::evidence::SampleStore;
+use crate::control::machine::{PublishedState, StateMachine};
 use crate::control::member_service::{self, Keys, MemberService};
-use crate::control::own_host::OwnHost;
-use crate::control::peers::server::{Slot, handler};
+use crate::control::own_host::AgentLink;
+use crate::control::peers::server::{ServiceCell, handler};
 use crate::control::replica::{Replica, Timeouts};
 use crate::control::{notifier, reconciler, releases, service, snapshots, term};
 
 /// After a fatal store error, the process exits within this time even if shutdown hangs.
-const FATAL_PATIENCE: Duration = Duration::from_secs(5);
+const FATAL_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay between attempts to commit a startup command. A single voter elects itself within a
 /// few of these.
-const FORM_AGAIN: Duration = Duration::from_millis(50);
+const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long in-flight requests have to finish during shutdown.
-const ANSWERS_MAX: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the release repository is polled by default, which bounds the time to notice a
 /// revocation.
-const LOOK_EVERY: Millis = Millis::seconds(300);
+const DEFAULT_REPOSITORY_POLL_INTERVAL: Millis = Millis::seconds(300);
 
 /// Startup options that are not part of the configuration.
 #[derive(Debug, Clone)]
@@ -70,11 +72,11 @@ pub struct Options {
 
 /// Runs the daemon until SIGTERM or SIGINT. It closes everything that it opened before returning.
 pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
-    let places = DataDirectory::of(&config);
+    let dirs = DataDirectory::of(&config);
     stored_format::prepare(&config).map_err(Error::Format)?;
-    places.create().map_err(Error::Files)?;
+    dirs.create().map_err(Error::Files)?;
     let mut identity = identity(&config, &options).await?;
-    match marker::claim(config.database.install().replaced(), &identity.cluster) {
+    match marker::claim(config.database.install().swap_path(), &identity.cluster) {
         // Start anyway, so that the database does not stay down. A plan preview reports the
         // problem.
         Err(marker::Error::Io(error)) if error.is_not_writable() => {
@@ -83,66 +85,66 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         claimed => drop(claimed.map_err(Error::Marker)?),
     }
     let adapter = host::adapter(&config).map_err(Error::Host)?;
-    let ledger = ledger_file::LedgerFile::new(&places.ledger, &places.supervisor);
-    let ledger_then = ledger.load(&config.node.name).map_err(Error::Ledger)?;
+    let ledger = ledger_file::LedgerFile::new(&dirs.ledger, &dirs.supervisor);
+    let initial_ledger = ledger.load(&config.node.name).map_err(Error::Ledger)?;
     let listeners = Listeners::bind(&config).await?;
     // Use the ledger's last readiness until the first probe, so that a daemon restart does not
     // affect the load balancer.
-    let switch = if ledger_then.ready {
-        Switch::new(State::Ready, "the node was ready before the daemon started")
+    let switch = if initial_ledger.ready {
+        ReadinessSwitch::new(State::Ready, "the node was ready before the daemon started")
     } else {
-        Switch::new(
+        ReadinessSwitch::new(
             State::Drained,
             "the node was drained before the daemon started",
         )
     };
 
-    let (fatal, mut died) = fatal();
+    let (fatal, mut fatal_errors) = fatal();
     let path = &options.config_path;
-    let began = begin(&config, path, &places, &identity, &switch, fatal).await?;
+    let control = start_control_plane(&config, path, &dirs, &identity, &switch, fatal).await?;
     let (stop, stopped) = watch::channel(false);
-    let (mut work, mut answering) = (JoinSet::new(), JoinSet::new());
-    let ending = CancellationToken::new();
-    run_control(&mut work, &config, &began, adapter.clone(), &stopped);
+    let (mut work, mut servers) = (JoinSet::new(), JoinSet::new());
+    let shutdown = CancellationToken::new();
+    spawn_background_tasks(&mut work, &config, &control, adapter.clone(), &stopped);
     faces::serve(
-        &mut answering,
+        &mut servers,
         listeners,
-        began.member_service.clone(),
+        control.member_service.clone(),
         &switch,
-        &ending,
+        &shutdown,
     )?;
     sd_notify::ready();
 
-    let link: Arc<dyn Link> = Arc::new(OwnHost {
-        member_service: began.member_service.clone(),
+    let link: Arc<dyn ClusterLink> = Arc::new(AgentLink {
+        member_service: control.member_service.clone(),
         node: config.node.name.clone(),
     });
-    let hand = worker::Worker {
+    let agent = worker::Worker {
         config: &config,
         config_path: path,
-        places: &places,
+        dirs: &dirs,
         adapter,
         link,
         switch,
         ledger,
-        host: ledger_then,
+        initial_ledger,
     };
     let outcome = tokio::select! {
-        reason = died.recv() => Err(Error::Fatal(reason.unwrap_or_default())),
-        failed = hand.run(stopped.clone()) => failed,
-        settled = settle(&config, &began.replica, &mut identity) => settled,
-        () = signalled() => Ok(()),
+        reason = fatal_errors.recv() => Err(Error::Fatal(reason.unwrap_or_default())),
+        failed = agent.run(stopped.clone()) => failed,
+        settled = complete_bootstrap(&config, &control.replica, &mut identity) => settled,
+        () = shutdown_signal() => Ok(()),
     };
     // The order matters: stop accepting requests, stop making decisions, then give up leadership
     // and close the store.
-    ending.cancel();
-    let answered = async { while answering.join_next().await.is_some() {} };
-    if timeout(ANSWERS_MAX, answered).await.is_err() {
+    shutdown.cancel();
+    let servers_stopped = async { while servers.join_next().await.is_some() {} };
+    if timeout(SHUTDOWN_TIMEOUT, servers_stopped).await.is_err() {
         tracing::warn!("timed out waiting for in-flight requests during shutdown");
     }
     // Sending fails only if every task has already exited.
     let _ = stop.send(true);
-    began.replica.member().shutdown().await;
+    control.replica.member().shutdown().await;
     work.shutdown().await;
     outcome
 }
@@ -159,41 +161,41 @@ async fn identity(config: &Config, options: &Options) -> Result<Identity, Error>
 }
 
 /// The running Raft member and the services built on it.
-struct Began {
+struct ControlPlane {
     replica: Replica,
-    evidence: Arc<Evidence>,
+    evidence: Arc<SampleStore>,
     member_service: Arc<MemberService>,
     /// Keeps the Raft thread alive.
-    _consensus: Consensus,
+    _consensus: RaftRuntime,
 }
 
-async fn begin(
+async fn start_control_plane(
     config: &Config,
     config_path: &std::path::Path,
-    places: &DataDirectory,
+    dirs: &DataDirectory,
     identity: &Identity,
-    switch: &Switch,
+    switch: &ReadinessSwitch,
     fatal: Fatal,
-) -> Result<Began, Error> {
-    let credentials = Credentials::load(&places.tls)
+) -> Result<ControlPlane, Error> {
+    let credentials = Credentials::load(&dirs.tls)
         .map_err(Error::Credentials)?
         .ok_or(Error::NoCredentials)?;
     let keys = Keys {
         credentials: credentials.clone(),
-        authorities: Authority::load(&places.tls).map_err(Error::Credentials)?,
+        authorities: Authority::load(&dirs.tls).map_err(Error::Credentials)?,
     };
     let ca_fingerprint = fingerprint(&credentials.authority_pem).map_err(Error::Form)?;
-    let slot: Slot = Arc::new(OnceLock::new());
+    let service_cell: ServiceCell = Arc::new(OnceLock::new());
     let (consensus, member, published) =
-        start_member(config, places, identity, credentials, fatal, &slot).await?;
-    let evidence = Arc::new(Evidence::default());
+        start_member(config, dirs, identity, credentials, fatal, &service_cell).await?;
+    let evidence = Arc::new(SampleStore::default());
     let clock: Arc<dyn HostClock> = Arc::new(SystemClock::new().map_err(Error::Clock)?);
     let timeouts = Timeouts {
         write: config.timeouts.write.as_duration(),
         read: config.timeouts.read.as_duration(),
     };
     let replica = Replica::new(member, published, evidence.clone(), clock, timeouts);
-    let who = aegis_updates_api::member::Identity {
+    let member_identity = aegis_updates_api::member::Identity {
         cluster: identity.cluster.clone(),
         node: config.node.name.clone(),
         member: identity.member,
@@ -201,31 +203,31 @@ async fn begin(
         peer: config.listen.members_address(),
         insecure_plaintext: config.tls.is_none() && !config.listen.api.ip().is_loopback(),
     };
-    let host = local_host::Host {
+    let host = local_host::DaemonHost {
         switch: switch.clone(),
-        places: executor_places(config, places),
-        addresses: MoveNode {
+        places: executor_paths(config, dirs),
+        addresses: UpdateAddresses {
             node: config.node.name.clone(),
             address: config.database.told_address().to_owned(),
             api: config.listen.api_address(config.tls.is_some()),
             peer: config.listen.members_address(),
         },
-        tls: places.tls.clone(),
+        tls: dirs.tls.clone(),
         log: config.database.log.clone(),
         log_command: host::log_command(&config.database),
         data: host::adapter(config).ok().map(|adapter| {
             DataPreview::new(adapter, super::data_helper::helper(config, config_path))
         }),
-        doctor: Arc::new(super::doctor::for_previews(
+        doctor: Arc::new(super::doctor::preview_checks(
             config.clone(),
             config_path.to_owned(),
         )),
     };
-    let member_service = MemberService::new(replica.clone(), who, keys, Arc::new(host));
+    let member_service = MemberService::new(replica.clone(), member_identity, keys, Arc::new(host));
     let member_service = Arc::new(member_service);
     // This cannot fail, because the cell is set only here.
-    let _ = slot.set(member_service.clone());
-    Ok(Began {
+    let _ = service_cell.set(member_service.clone());
+    Ok(ControlPlane {
         replica,
         evidence,
         member_service,
@@ -235,19 +237,19 @@ async fn begin(
 
 async fn start_member(
     config: &Config,
-    places: &DataDirectory,
+    dirs: &DataDirectory,
     identity: &Identity,
     credentials: Credentials,
     fatal: Fatal,
-    slot: &Slot,
-) -> Result<(Consensus, Member, Arc<Published>), Error> {
+    service_cell: &ServiceCell,
+) -> Result<(RaftRuntime, Member, Arc<PublishedState>), Error> {
     let owner = identity.store();
     let presence = if identity.established {
         Presence::MustExist
     } else {
         Presence::MayBeNew
     };
-    let (machine, published) = Machine::new(fatal.clone());
+    let (machine, published) = StateMachine::new(fatal.clone());
     let known = published.clone();
     let joining = Arc::new(move |id| {
         let state = known.state();
@@ -260,20 +262,20 @@ async fn start_member(
             election_min_ms: min.0,
             election_max_ms: max.0,
         },
-        images: image_policy(),
+        snapshots: raft_snapshot_policy(),
     };
     let (dir, address, handler) = (
-        places.raft.clone(),
+        dirs.raft.clone(),
         config.listen.members,
-        handler(slot.clone()),
+        handler(service_cell.clone()),
     );
     let advertised = config.listen.members_address();
-    let consensus = Consensus::start().map_err(Error::Consensus)?;
+    let consensus = RaftRuntime::start().map_err(Error::Consensus)?;
     // Open the store on the Raft thread too, so that the store's threads inherit its priority.
     let started = consensus.run(async move {
         let store = Store::open(&dir, owner, presence, fatal).map_err(Error::Store)?;
         let listener = TcpListener::bind(address).await;
-        let peers = Peers {
+        let peers = PeerSettings {
             listener: listener.map_err(|source| Error::Listen { address, source })?,
             credentials,
             handler,
@@ -290,12 +292,12 @@ async fn start_member(
     Ok((consensus, member, published))
 }
 
-fn image_policy() -> member::ImagePolicy {
-    let policy = member::ImagePolicy::default();
+fn raft_snapshot_policy() -> member::RaftSnapshotPolicy {
+    let policy = member::RaftSnapshotPolicy::default();
     #[cfg(feature = "testing")]
-    if let Some(entries) = aegis_updates_fail_point::image_every() {
+    if let Some(entries) = aegis_updates_fail_point::raft_snapshot_every() {
         let keep = entries / 4;
-        return member::ImagePolicy {
+        return member::RaftSnapshotPolicy {
             entries,
             keep,
             ..policy
@@ -305,80 +307,87 @@ fn image_policy() -> member::ImagePolicy {
 }
 
 /// Spawns the background tasks. Those for the leader are idle on other members.
-fn run_control(
+fn spawn_background_tasks(
     work: &mut JoinSet<()>,
     config: &Config,
-    began: &Began,
+    control: &ControlPlane,
     adapter: Arc<Adapter>,
     stopped: &watch::Receiver<bool>,
 ) {
-    let (replica, evidence) = (&began.replica, &began.evidence);
+    let (replica, evidence) = (&control.replica, &control.evidence);
     work.spawn(reconciler::run(
         replica.clone(),
         evidence.clone(),
         stopped.clone(),
     ));
-    work.spawn(reconciler::probe_silent(
+    work.spawn(reconciler::probe_unreachable(
         replica.clone(),
         evidence.clone(),
         local_host::probe(adapter.clone()),
         stopped.clone(),
     ));
-    let look_every = config.origins.look_every.unwrap_or(LOOK_EVERY);
+    let poll_interval = config
+        .origins
+        .look_every
+        .unwrap_or(DEFAULT_REPOSITORY_POLL_INTERVAL);
     work.spawn(releases::watch(
-        began.member_service.clone(),
-        look_every.as_duration(),
+        control.member_service.clone(),
+        poll_interval.as_duration(),
         stopped.clone(),
     ));
-    work.spawn(snapshots::approve(
-        began.member_service.clone(),
+    work.spawn(snapshots::run_approvals(
+        control.member_service.clone(),
         stopped.clone(),
     ));
-    work.spawn(snapshots::back_up(
-        began.member_service.clone(),
+    work.spawn(snapshots::run_backups(
+        control.member_service.clone(),
         adapter,
         stopped.clone(),
     ));
     work.spawn(notifier::run(
-        began.member_service.clone(),
+        control.member_service.clone(),
         config.notify.clone(),
         stopped.clone(),
     ));
-    work.spawn(term::tick(replica.clone(), stopped.clone()));
+    work.spawn(term::run_ticks(replica.clone(), stopped.clone()));
     work.spawn(stored_format::record_when_finalized(
         config.clone(),
         replica.clone(),
     ));
-    work.spawn(memory::settle());
-    work.spawn(former::name_the_way_out(
+    work.spawn(memory::trim_after_startup());
+    work.spawn(former::log_rejoin_instructions(
         replica.member().participation(),
-        service::Service::identity(&*began.member_service).node,
+        service::Service::identity(&*control.member_service).node,
     ));
-    work.spawn(member_service::keep(
-        began.member_service.clone(),
+    work.spawn(member_service::maintain_membership(
+        control.member_service.clone(),
         stopped.clone(),
     ));
 }
 
 /// Commits a pending `cluster init` or `cluster recover`, and records in `member.json` when this
 /// member is part of the Raft group. Returns only on failure.
-async fn settle(config: &Config, replica: &Replica, identity: &mut Identity) -> Result<(), Error> {
+async fn complete_bootstrap(
+    config: &Config,
+    replica: &Replica,
+    identity: &mut Identity,
+) -> Result<(), Error> {
     let data_dir = &config.node.data_dir;
     if let Some(founder) = identity.founding.clone() {
-        let seat = Seat {
+        let raft_node = Seat {
             name: founder.node.to_string(),
             peer_addr: founder.peer.clone(),
             key: founder.key.map(|key| *key.as_bytes()),
         };
         // This fails harmlessly if Raft was initialized before a crash.
-        if let Err(error) = replica.member().init(seat).await {
+        if let Err(error) = replica.member().init(raft_node).await {
             tracing::debug!(%error, "skipped Raft initialization");
         }
         // Set here and not by `cluster init`: only the build that applies the entry knows which
         // versions it supports.
         let version = Some(Supported::OURS.newest);
         let form = Command::FormCluster(FormCluster { version, ..founder });
-        until(replica, form, |state| state.head.cluster.is_some()).await;
+        propose_until(replica, form, |state| state.head.cluster.is_some()).await;
         tracing::info!(cluster = identity.cluster, "created the cluster");
     }
     if identity.recovered {
@@ -389,7 +398,7 @@ async fn settle(config: &Config, replica: &Replica, identity: &mut Identity) -> 
         });
         let cluster =
             |state: &state::State| state.head.cluster.as_ref().map(|known| known.incarnation);
-        until(replica, recover, |state| {
+        propose_until(replica, recover, |state| {
             cluster(state) == Some(incarnation)
         })
         .await;
@@ -416,33 +425,40 @@ async fn settle(config: &Config, replica: &Replica, identity: &mut Identity) -> 
 
 /// Proposes `command` until the state shows its effect. Attempts fail until the single voter has
 /// elected itself.
-async fn until(replica: &Replica, command: Command, is_so: impl Fn(&state::State) -> bool) {
-    while !is_so(&replica.state()) {
-        if let Err(lost) = replica.submit(replica.own(command.clone())).await {
+async fn propose_until(
+    replica: &Replica,
+    command: Command,
+    is_done: impl Fn(&state::State) -> bool,
+) {
+    while !is_done(&replica.state()) {
+        if let Err(lost) = replica
+            .submit(replica.member_request(command.clone()))
+            .await
+        {
             tracing::debug!(%lost, "failed to commit the startup command; retrying");
         }
-        sleep(FORM_AGAIN).await;
+        sleep(STARTUP_RETRY_DELAY).await;
     }
 }
 
 /// Creates the handler for fatal store errors. It reports the error on the returned channel, and
 /// exits the process if the daemon has not shut down within `FATAL_EXIT_TIMEOUT`.
 fn fatal() -> (Fatal, mpsc::UnboundedReceiver<String>) {
-    let (tell, told) = mpsc::unbounded_channel();
+    let (sender, receiver) = mpsc::unbounded_channel();
     let fatal = Fatal::new(move |reason| {
         // The daemon may already be shutting down.
-        let _ = tell.send(reason.to_owned());
+        let _ = sender.send(reason.to_owned());
         // Use a plain thread, because the runtime may be hung and the error can occur on any
         // thread.
         std::thread::spawn(|| {
-            std::thread::park_timeout(FATAL_PATIENCE);
+            std::thread::park_timeout(FATAL_EXIT_TIMEOUT);
             std::process::exit(i32::from(EXIT_STORAGE));
         });
     });
-    (fatal, told)
+    (fatal, receiver)
 }
 
-async fn signalled() {
+async fn shutdown_signal() {
     let (Ok(mut terminate), Ok(mut interrupt)) = (
         signal(SignalKind::terminate()),
         signal(SignalKind::interrupt()),
@@ -457,15 +473,15 @@ async fn signalled() {
     tracing::info!("shutting down; the database keeps running");
 }
 
-pub(super) fn executor_places(config: &Config, places: &DataDirectory) -> executor::Places {
-    executor::Places {
+pub(super) fn executor_paths(config: &Config, dirs: &DataDirectory) -> executor::HostPaths {
+    executor::HostPaths {
         install: config.database.install(),
-        artifacts: places.artifacts.clone(),
-        backups: places.backups.clone(),
-        data: config.database.data().map(Data::new),
+        artifacts: dirs.artifacts.clone(),
+        backups: dirs.backups.clone(),
+        data: config.database.data().map(DatabaseDataDir::new),
         // An address without a port is rejected before the agent acts.
         port: host::port(config).unwrap_or_default(),
-        reach: config.origins.clone(),
-        keyring: Keyring::new(places.trust.clone(), &config.origins),
+        fetch_config: config.origins.clone(),
+        keyring: Keyring::new(dirs.trust.clone(), &config.origins),
     }
 }

@@ -14,30 +14,30 @@ use crate::migration::{self, Error, HostPaths};
 /// Rejects a data directory that a newer release wrote, and migrates one in stored format 1. Every
 /// command calls this before it opens the ledger or the store. Blocking.
 pub fn prepare(config: &Config) -> Result<(), Error> {
-    let places = DataDirectory::of(config);
+    let dirs = DataDirectory::of(config);
     for directory in [
-        &places.data_dir,
-        &places.ledger,
-        &places.supervisor,
-        &places.data_checks(),
+        &dirs.data_dir,
+        &dirs.ledger,
+        &dirs.supervisor,
+        &dirs.data_checks(),
     ] {
         json_file::check_directory(directory)?;
     }
-    if !migration::is_needed(&places.data_dir) {
+    if !migration::is_needed(&dirs.data_dir) {
         return Ok(());
     }
     // The caller reports an unreadable or foreign identity, and nothing may change before that.
-    let Ok(identity) = Identity::load(&places.data_dir, &config.node.name) else {
+    let Ok(identity) = Identity::load(&dirs.data_dir, &config.node.name) else {
         return Ok(());
     };
-    places.create()?;
+    dirs.create()?;
     let paths = HostPaths {
-        data_dir: &places.data_dir,
-        raft: &places.raft,
-        ledger: &places.ledger,
-        tls: &places.tls,
-        supervisor: &places.supervisor,
-        executor_lock: &places.executor_lock(),
+        data_dir: &dirs.data_dir,
+        raft: &dirs.raft,
+        ledger: &dirs.ledger,
+        tls: &dirs.tls,
+        supervisor: &dirs.supervisor,
+        executor_lock: &dirs.executor_lock(),
     };
     migration::run(&paths, identity.map(|identity| identity.store()))
 }
@@ -51,10 +51,10 @@ pub async fn record_when_finalized(config: Config, replica: Replica) {
             return;
         }
     }
-    let recorded = files::off_runtime(move || {
+    let recorded = files::run_blocking(move || {
         let raft = DataDirectory::of(&config).raft;
         store::raise_format(&raft).map_err(at("record the stored format in", &raft))?;
-        marker::add_format(config.database.install().replaced())
+        marker::add_format(config.database.install().swap_path())
     });
     // Both files stay readable without the number, and the next start tries again.
     if let Err(error) = recorded.await {

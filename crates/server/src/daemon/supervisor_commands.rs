@@ -13,7 +13,7 @@ use aegis_updates_host::process::proc;
 
 /// Returns the commands to try in order: a transient systemd unit if possible, then a detached
 /// process.
-pub fn of(config_path: &Path) -> Result<Vec<Vec<OsString>>, files::Error> {
+pub fn candidates(config_path: &Path) -> Result<Vec<Vec<OsString>>, files::Error> {
     let program =
         std::env::current_exe().map_err(at("find this program in", Path::new("/proc/self/exe")))?;
     let run: [OsString; 4] = [
@@ -24,12 +24,12 @@ pub fn of(config_path: &Path) -> Result<Vec<Vec<OsString>>, files::Error> {
     ];
     let mut detached = run.to_vec();
     detached.push("--detach".into());
-    let unit = transient_unit().map(|words| in_a_unit(words, &run));
+    let unit = transient_unit().map(|args| unit_command(args, &run));
     Ok(unit.into_iter().chain([detached]).collect())
 }
 
 /// Whether the daemon runs as a systemd service and is root, so that it can create another unit.
-fn is_unit() -> bool {
+fn can_create_unit() -> bool {
     let group = proc::control_group(std::process::id()).unwrap_or_default();
     let service = group
         .rsplit('/')
@@ -42,34 +42,34 @@ fn is_unit() -> bool {
 /// Returns the `systemd-run` command that escapes the daemon's sandbox, if the daemon is a service.
 /// It creates a unit, because a scope would inherit the sandbox.
 pub fn transient_unit() -> Option<Vec<OsString>> {
-    if !is_unit() {
+    if !can_create_unit() {
         return None;
     }
-    let mut words = ["systemd-run", "--quiet", "--collect"]
+    let mut args = ["systemd-run", "--quiet", "--collect"]
         .map(OsString::from)
         .to_vec();
     // Only names are passed, so that no value appears in the process list.
     let variables = std::env::vars_os().map(|(name, _)| name);
     let ours = variables.filter(|name| name.to_string_lossy().starts_with("AEGIS_UPDATES_"));
-    words.extend(ours.map(|name| {
-        let mut word = OsString::from("--setenv=");
-        word.push(name);
-        word
+    args.extend(ours.map(|name| {
+        let mut arg = OsString::from("--setenv=");
+        arg.push(name);
+        arg
     }));
-    Some(words)
+    Some(args)
 }
 
 /// Stopping this unit stops the supervisor and leaves the database running.
-fn in_a_unit(mut words: Vec<OsString>, run: &[OsString]) -> Vec<OsString> {
+fn unit_command(mut args: Vec<OsString>, run: &[OsString]) -> Vec<OsString> {
     let pid = std::process::id();
     let started = proc::start_ticks(pid).unwrap_or_default();
-    words.push(format!("--unit=aegis-updates-database-{pid}-{started}").into());
+    args.push(format!("--unit=aegis-updates-database-{pid}-{started}").into());
     let properties = [
         "KillMode=process",
         "TasksMax=infinity",
         "LimitNOFILE=infinity",
     ];
-    words.extend(properties.map(|property| format!("--property={property}").into()));
-    words.extend_from_slice(run);
-    words
+    args.extend(properties.map(|property| format!("--property={property}").into()));
+    args.extend_from_slice(run);
+    args
 }

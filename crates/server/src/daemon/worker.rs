@@ -9,52 +9,52 @@ use std::time::Duration;
 
 use aegis_updates_core::host_machine::{Host, Ledger};
 use aegis_updates_host::adapter::Adapter;
-use aegis_updates_host::boot::Boot;
+use aegis_updates_host::boot::BootClock;
 use aegis_updates_host::driver::Driver;
-use aegis_updates_host::executor::{Executor, Local};
-use aegis_updates_host::files::off_runtime;
+use aegis_updates_host::executor::{Executor, HookRunner};
+use aegis_updates_host::files::run_blocking;
 use aegis_updates_host::ledger_file::LedgerFile;
-use aegis_updates_host::link::Link;
+use aegis_updates_host::link::ClusterLink;
 use aegis_updates_host::lock::ExecutorLock;
 use aegis_updates_host::process;
-use aegis_updates_host::readiness::Switch;
+use aegis_updates_host::readiness::ReadinessSwitch;
 use tokio::sync::watch;
 
 use super::data_directory::DataDirectory;
 use super::error::Error;
-use super::serve::executor_places;
+use super::serve::executor_paths;
 use super::{data_helper, host};
 use crate::config::Config;
 use crate::config::load::load;
 
 /// How long an action left by a previous daemon may hold the executor lock before its process group
 /// is killed.
-const LOCK_PATIENCE: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Everything that the host agent needs to start.
 pub struct Worker<'a> {
     pub config: &'a Config,
     pub config_path: &'a Path,
-    pub places: &'a DataDirectory,
+    pub dirs: &'a DataDirectory,
     pub adapter: Arc<Adapter>,
-    pub link: Arc<dyn Link>,
-    pub switch: Switch,
+    pub link: Arc<dyn ClusterLink>,
+    pub switch: ReadinessSwitch,
     pub ledger: LedgerFile,
     /// The agent's recorded progress, as loaded from `ledger`.
-    pub host: Ledger,
+    pub initial_ledger: Ledger,
 }
 
 impl Worker<'_> {
     /// Runs the agent until `stop` changes or the ledger cannot be written.
     pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), Error> {
-        let path = self.places.executor_lock();
-        let lock = ExecutorLock::take_or_end(&path, LOCK_PATIENCE)
+        let path = self.dirs.executor_lock();
+        let lock = ExecutorLock::acquire_or_kill(&path, LOCK_TIMEOUT)
             .await
             .map_err(Error::Lock)?;
         let (config, path) = (self.config.clone(), self.config_path.to_owned());
-        let process = off_runtime(move || host::process(&config, &path));
+        let process = run_blocking(move || host::process_manager(&config, &path));
         let process = process.await.map_err(Error::Host)?;
-        match process.tend().await {
+        match process.ensure_manager_running().await {
             Ok(_) => {}
             Err(error @ process::Error::ForeignDatabase { .. }) => {
                 return Err(Error::Process(error));
@@ -64,7 +64,7 @@ impl Worker<'_> {
                 tracing::error!(%error, "the database's process manager is unavailable; retrying")
             }
         }
-        let places = executor_places(self.config, self.places);
+        let places = executor_paths(self.config, self.dirs);
         let link = self.link.clone();
         let (adapter, manager) = (self.adapter.clone(), process.clone());
         let protector = data_helper::protector(
@@ -84,14 +84,14 @@ impl Worker<'_> {
             })?;
             Ok((config.checks, config.hooks))
         };
-        let local = Local::new(self.config.node.name.to_string(), Arc::new(read));
-        let effects = effects.heeding(local).protected_by(protector);
+        let local = HookRunner::new(self.config.node.name.to_string(), Arc::new(read));
+        let effects = effects.with_hooks(local).with_protector(protector);
         let driver = Driver {
-            host: Host::new(self.host),
+            host: Host::new(self.initial_ledger),
             effects: Arc::new(effects),
             link: self.link,
             switch: self.switch,
-            boot: Boot::read().map_err(Error::Clock)?,
+            boot: BootClock::read().map_err(Error::Clock)?,
         };
         driver.run(stop).await.map_err(Error::Files)
     }

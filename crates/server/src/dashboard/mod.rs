@@ -30,15 +30,15 @@ const FILES: [(&str, &str, &str); 3] = [
 pub fn router() -> Router {
     FILES
         .into_iter()
-        .fold(Router::new(), |router, (path, kind, text)| {
-            router.route(path, get(move || async move { file(kind, text) }))
+        .fold(Router::new(), |router, (path, content_type, text)| {
+            router.route(path, get(move || async move { file(content_type, text) }))
         })
 }
 
-fn file(kind: &'static str, text: &'static str) -> Response<Body> {
+fn file(content_type: &'static str, text: &'static str) -> Response<Body> {
     let mut response = Response::new(Body::from(text));
     let headers = [
-        (header::CONTENT_TYPE, kind),
+        (header::CONTENT_TYPE, content_type),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),

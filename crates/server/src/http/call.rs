@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use aegis_updates_api::member::{Consistency, Reading};
+use aegis_updates_api::member::{Consistency, StateRead};
 use aegis_updates_api::nodes::Hosts;
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
@@ -25,18 +25,18 @@ use clap::ValueEnum as _;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::api::Api;
+use super::api::ApiState;
 use super::error::Problem;
 use super::kind::Kind;
 use super::route::{JSON, Route};
 use crate::control::service;
 
-pub type Answer = Result<Response<Body>, Problem>;
+pub type HandlerResult = Result<Response<Body>, Problem>;
 
 /// An authenticated and authorized request, with helpers to read the cluster state and submit
 /// commands for its caller.
 pub struct Call {
-    pub api: Arc<Api>,
+    pub api: Arc<ApiState>,
     pub arrived: Instant,
     pub principal: Principal,
     pub method: Method,
@@ -77,7 +77,7 @@ impl Call {
     }
 
     /// Reads the cluster state with the requested consistency, which defaults to linearizable.
-    pub async fn read(&self) -> Result<Reading, Problem> {
+    pub async fn read(&self) -> Result<StateRead, Problem> {
         Ok(self.api.core.read(self.query.consistency()?).await?)
     }
 
@@ -86,17 +86,20 @@ impl Call {
     /// The deadline is the longest that a request may wait without a quorum, measured from its
     /// arrival. Use this for work after the first read or write, which may already have used all of
     /// that time.
-    pub async fn in_time<T>(&self, rest: impl Future<Output = T>) -> Option<T> {
-        let end = self.arrived + self.api.core.answer_within();
+    pub async fn before_deadline<T>(&self, rest: impl Future<Output = T>) -> Option<T> {
+        let end = self.arrived + self.api.core.response_timeout();
         timeout_at(end, rest).await.ok()
     }
 
     /// Reads a state that includes this request's writes, and returns it with `true`. If no quorum
     /// confirms the read in time, returns the local state with `false`. A committed write stays
     /// committed either way.
-    pub async fn read_back(&self) -> Result<(Reading, bool), Problem> {
+    pub async fn read_back(&self) -> Result<(StateRead, bool), Problem> {
         let core = &self.api.core;
-        match self.in_time(core.read(Consistency::Linearizable)).await {
+        match self
+            .before_deadline(core.read(Consistency::Linearizable))
+            .await
+        {
             Some(Ok(reading)) => Ok((reading, true)),
             Some(Err(_)) | None => Ok((core.read(Consistency::Local).await?, false)),
         }
@@ -104,7 +107,7 @@ impl Call {
 
     /// Returns the leader's view of every host, or an empty map if it does not respond in time.
     pub async fn hosts(&self) -> Hosts {
-        self.in_time(self.api.core.hosts())
+        self.before_deadline(self.api.core.hosts())
             .await
             .unwrap_or_default()
     }
@@ -117,7 +120,7 @@ impl Call {
 
     /// Submits an auxiliary command without the idempotency key, which is reserved for the
     /// request's main command.
-    pub async fn submit_beside(&self, command: impl Into<Command>) -> Result<Reply, Problem> {
+    pub async fn submit_unkeyed(&self, command: impl Into<Command>) -> Result<Reply, Problem> {
         self.submit_keyed(command.into(), None).await
     }
 
@@ -126,7 +129,7 @@ impl Call {
         command: Command,
         request: Option<RequestKey>,
     ) -> Result<Reply, Problem> {
-        let call = service::Call {
+        let call = service::WriteRequest {
             actor: self.principal.clone(),
             reason: self.reason.clone(),
             request,
@@ -137,7 +140,7 @@ impl Call {
 
     /// Stores the `Idempotency-Key` of a write, with a digest of the method, URI and body. The
     /// digest detects a key that is reused for a different request.
-    pub fn key_over(&mut self, body: &[u8]) -> Result<(), Problem> {
+    pub fn set_idempotency_key(&mut self, body: &[u8]) -> Result<(), Problem> {
         let given = self.headers.get("idempotency-key");
         let Some(given) = given.filter(|_| self.method != Method::GET) else {
             return Ok(());
@@ -194,13 +197,13 @@ impl Query {
         for (name, value) in url::form_urlencoded::parse(text.as_bytes()) {
             if !route.query.iter().any(|(known, _)| *known == name) {
                 let known: Vec<_> = route.query.iter().map(|(known, _)| *known).collect();
-                let may = if known.is_empty() {
+                let help = if known.is_empty() {
                     "remove it; this route accepts no query parameters".to_owned()
                 } else {
                     format!("this route accepts: {}", known.join(", "))
                 };
                 let what = format!("unknown query parameter `{name}`");
-                return Err(Kind::UnknownParameter.problem(what).help(may));
+                return Err(Kind::UnknownParameter.problem(what).help(help));
             }
             if found.insert(name.to_string(), value.into_owned()).is_some() {
                 let what = format!("duplicate query parameter `{name}`");
@@ -233,15 +236,18 @@ impl Query {
         };
         Consistency::from_str(text, false).map_err(|_| {
             Kind::MalformedParameter
-                .problem(format!("unknown consistency level `{}`", clipped(text)))
+                .problem(format!(
+                    "unknown consistency level `{}`",
+                    truncate_input(text)
+                ))
                 .help("use `linearizable` or `local`")
         })
     }
 
     /// Returns the page size: 100 by default, and at most 1,000.
     pub fn limit(&self) -> Result<usize, Problem> {
-        let asked: Option<usize> = self.parsed("limit", Kind::MalformedParameter)?;
-        match asked.unwrap_or(100) {
+        let requested: Option<usize> = self.parsed("limit", Kind::MalformedParameter)?;
+        match requested.unwrap_or(100) {
             limit @ 1..=1_000 => Ok(limit),
             other => Err(Kind::MalformedParameter
                 .problem(format!("limit {other} is out of range"))
@@ -261,19 +267,19 @@ pub fn plan_id(text: &str) -> Result<PlanId, Problem> {
         return Err(unknown);
     }
     text.parse().map_err(|_| {
-        Kind::MalformedPlanId.problem(format!("`{}` is not a valid plan ID", clipped(text)))
+        Kind::MalformedPlanId.problem(format!("`{}` is not a valid plan ID", truncate_input(text)))
     })
 }
 
 pub fn node_name(text: &str) -> Result<NodeName, Problem> {
     text.parse().map_err(|_| {
-        Kind::MalformedName.problem(format!("`{}` is not a valid name", clipped(text)))
+        Kind::MalformedName.problem(format!("`{}` is not a valid name", truncate_input(text)))
     })
 }
 
 /// Parses a list of node names, rejecting duplicates. An empty list is passed on, and the state
 /// machine rejects it.
-pub fn named_nodes(names: &[String]) -> Result<BTreeSet<NodeName>, Problem> {
+pub fn parse_node_names(names: &[String]) -> Result<BTreeSet<NodeName>, Problem> {
     if names.len() > NODES_MAX {
         let what = format!(
             "the request lists {} nodes, more than a cluster can have",
@@ -299,7 +305,7 @@ pub fn duration(text: &str) -> Result<Millis, Problem> {
 }
 
 /// Checks that a duration is greater than zero and at most `longest`.
-pub fn within(time: Millis, longest: Millis) -> Result<Millis, Problem> {
+pub fn check_duration_range(time: Millis, longest: Millis) -> Result<Millis, Problem> {
     if time.0 > 0 && time <= longest {
         return Ok(time);
     }
@@ -318,6 +324,6 @@ pub fn malformed_body(error: &serde_json::Error) -> Problem {
 }
 
 /// Truncates client input so that it can be quoted in an error message.
-pub fn clipped(text: &str) -> String {
+pub fn truncate_input(text: &str) -> String {
     text.chars().take(80).collect()
 }

@@ -26,27 +26,27 @@ use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement
 use utoipa::openapi::{InfoBuilder, OpenApi, OpenApiBuilder, Paths, RefOr, Required, Schema};
 
 use super::error;
-use super::route::{BYTES, EVENTS, JSON, Named, Route};
+use super::route::{BYTES, EVENTS, JSON, Route, SchemaRef};
 use super::router::ROUTES;
 
 pub const PATH: &str = "/openapi.json";
 const SCHEME: &str = "token";
 /// The error statuses that any route can return: malformed request, invalid token, wrong role, body
 /// too slow, body too large, rate limited, internal error and no quorum.
-const ALWAYS: [u16; 8] = [400, 401, 403, 408, 413, 429, 500, 503];
-const PROBLEM: Named = Named::of::<Problem>();
+const COMMON_ERROR_STATUSES: [u16; 8] = [400, 401, 403, 408, 413, 429, 500, 503];
+const PROBLEM: SchemaRef = SchemaRef::of::<Problem>();
 /// The schema of each path parameter.
-const PARTS: [(&str, Named); 10] = [
-    ("id", Named::of::<PlanId>()),
-    ("node", Named::of::<NodeName>()),
-    ("gate", Named::of::<Gate>()),
-    ("token", Named::of::<NodeName>()),
-    ("release", Named::of::<Version>()),
-    ("sha256", Named::of::<Digest>()),
-    ("scope", Named::of::<NodeName>()),
-    ("snapshot", Named::of::<SnapshotId>()),
-    ("hold", Named::of::<Holder>()),
-    ("key", Named::of::<CacheKey>()),
+const PATH_PARAMETERS: [(&str, SchemaRef); 10] = [
+    ("id", SchemaRef::of::<PlanId>()),
+    ("node", SchemaRef::of::<NodeName>()),
+    ("gate", SchemaRef::of::<Gate>()),
+    ("token", SchemaRef::of::<NodeName>()),
+    ("release", SchemaRef::of::<Version>()),
+    ("sha256", SchemaRef::of::<Digest>()),
+    ("scope", SchemaRef::of::<NodeName>()),
+    ("snapshot", SchemaRef::of::<SnapshotId>()),
+    ("hold", SchemaRef::of::<Holder>()),
+    ("key", SchemaRef::of::<CacheKey>()),
 ];
 
 type Schemas = BTreeMap<String, RefOr<Schema>>;
@@ -65,7 +65,7 @@ pub fn document() -> OpenApi {
     let schemas = schemas();
     let mut paths = Paths::new();
     for route in ROUTES.iter() {
-        let item = PathItem::new(method_of(route), described(route, &schemas));
+        let item = PathItem::new(method_of(route), describe_operation(route, &schemas));
         let known = paths.paths.entry(format!("{PREFIX}{}", route.path));
         known.or_default().merge_operations(item);
     }
@@ -98,12 +98,12 @@ pub fn document() -> OpenApi {
 fn schemas() -> Schemas {
     let mut found = Vec::new();
     (PROBLEM.collect)(&mut found);
-    for (_, named) in PARTS {
+    for (_, named) in PATH_PARAMETERS {
         (named.collect)(&mut found);
     }
     for route in ROUTES.iter() {
         let query = route.query.iter().map(|(_, named)| named);
-        for named in query.chain([&route.body, &route.answer.body]) {
+        for named in query.chain([&route.body, &route.response.body]) {
             (named.collect)(&mut found);
         }
     }
@@ -115,21 +115,26 @@ fn schemas() -> Schemas {
             "two schemas are named {name}"
         );
     }
-    for route in ROUTES.iter().filter(|route| route.answer.kind == JSON) {
-        let schema = schemas.get_mut(&(route.answer.body.name)());
-        if let Some(RefOr::T(Schema::Object(answer))) = schema {
-            succeed(answer);
+    for route in ROUTES
+        .iter()
+        .filter(|route| route.response.media_type == JSON)
+    {
+        let schema = schemas.get_mut(&(route.response.body.name)());
+        if let Some(RefOr::T(Schema::Object(body_schema))) = schema {
+            add_success_field(body_schema);
         }
     }
     schemas
 }
 
 /// Adds the `success` field, which `api::Success` puts in every JSON response.
-fn succeed(answer: &mut Object) {
-    let truth = ObjectBuilder::new().schema_type(Type::Boolean);
-    let before = answer.properties.insert("success".to_owned(), truth.into());
+fn add_success_field(body_schema: &mut Object) {
+    let boolean = ObjectBuilder::new().schema_type(Type::Boolean);
+    let before = body_schema
+        .properties
+        .insert("success".to_owned(), boolean.into());
     if before.is_none() {
-        answer.required.push("success".to_owned());
+        body_schema.required.push("success".to_owned());
     }
 }
 
@@ -144,7 +149,7 @@ fn method_of(route: &Route) -> HttpMethod {
     }
 }
 
-fn described(route: &Route, schemas: &Schemas) -> Operation {
+fn describe_operation(route: &Route, schemas: &Schemas) -> Operation {
     let role = route.role;
     let mut builder = OperationBuilder::new()
         .summary(Some(route.summary))
@@ -157,14 +162,14 @@ fn described(route: &Route, schemas: &Schemas) -> Operation {
     for parameter in parameters(route) {
         builder = builder.parameter(parameter);
     }
-    for status in route.answer.statuses {
-        let mut response = response(*status, route.answer.body, route.answer.kind);
-        if route.answer.tagged {
+    for status in route.response.statuses {
+        let mut response = response(*status, route.response.body, route.response.media_type);
+        if route.response.has_etag {
             response = response.header("ETag", text_header("The plan's revision."));
         }
         builder = builder.response(status.to_string(), response.build());
     }
-    for status in ALWAYS.iter().chain(failures(route)) {
+    for status in COMMON_ERROR_STATUSES.iter().chain(error_statuses(route)) {
         let mut response = response(*status, PROBLEM, JSON);
         match status {
             401 => {
@@ -186,13 +191,13 @@ fn described(route: &Route, schemas: &Schemas) -> Operation {
 /// Returns the error statuses that are specific to a route: an unknown resource (404), a rejected
 /// write (409, 422), a stale revision in `If-Match` or the body (412), and a state snapshot in
 /// progress (423).
-fn failures(route: &Route) -> &'static [u16] {
+fn error_statuses(route: &Route) -> &'static [u16] {
     let is_its_action = |other: &Route| other.method == "POST" && other.path == route.path;
     match route.is_write() {
         true => &[404, 409, 412, 422, 423],
         // This GET previews the POST on the same path, and is rejected in the same cases.
         false if route.path.contains('{') && ROUTES.iter().any(is_its_action) => &[404, 409, 422],
-        false if route.answer.kind == BYTES => &[404, 416],
+        false if route.response.media_type == BYTES => &[404, 416],
         // The repository's metadata may fail verification.
         false if route.path.starts_with("/releases") => &[404, 422],
         false if route.path.contains('{') => &[404],
@@ -213,13 +218,13 @@ fn body(route: &Route, schemas: &Schemas) -> Option<RequestBody> {
     };
     let content = ContentBuilder::new().schema(Some(route.body.reference()));
     let body = RequestBodyBuilder::new()
-        .content(route.takes, content.build())
+        .content(route.body_media_type, content.build())
         .required(Some(required));
     Some(body.build())
 }
 
-fn response(status: u16, answer: Named, kind: &str) -> ResponseBuilder {
-    let content = ContentBuilder::new().schema(Some(answer.reference()));
+fn response(status: u16, body_schema: SchemaRef, kind: &str) -> ResponseBuilder {
+    let content = ContentBuilder::new().schema(Some(body_schema.reference()));
     let status = StatusCode::from_u16(status).unwrap_or_default();
     ResponseBuilder::new()
         .description(status.canonical_reason().unwrap_or_default())
@@ -246,7 +251,7 @@ fn operation_id(route: &Route) -> String {
 
 fn parameters(route: &Route) -> Vec<Parameter> {
     let mut parameters = Vec::new();
-    for (part, named) in PARTS {
+    for (part, named) in PATH_PARAMETERS {
         if route.path.contains(&format!("{{{part}}}")) {
             parameters.push(parameter(part, ParameterIn::Path, named.reference()));
         }
@@ -259,14 +264,14 @@ fn parameters(route: &Route) -> Vec<Parameter> {
         parameters.push(parameter(name, ParameterIn::Header, schema.into()));
     };
     header("X-Request-Id", text());
-    if route.answer.kind == EVENTS {
+    if route.response.media_type == EVENTS {
         let place = "^[0-9]{1,15}\\.[0-9]{1,5}$";
         header("Last-Event-ID", text().pattern(Some(place)));
     }
-    if route.answer.kind == BYTES {
+    if route.response.media_type == BYTES {
         header("Range", text());
     }
-    if route.revised {
+    if route.accepts_if_match {
         header("If-Match", text().pattern(Some("^\"[0-9]{1,18}\"$")));
     }
     if route.is_write() {

@@ -1,6 +1,6 @@
 //! The query parameters that each route accepts, with their OpenAPI schemas.
 
-use aegis_updates_api::journal::Place;
+use aegis_updates_api::journal::JournalCursor;
 use aegis_updates_api::member::{Consistency, Order};
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::texts::Version;
@@ -12,54 +12,54 @@ use utoipa::openapi::schema::{ObjectBuilder, Type};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
-use super::route::Named;
+use super::route::SchemaRef;
 
 /// A query parameter's name and schema.
-pub type Parameter = (&'static str, Named);
+pub type Parameter = (&'static str, SchemaRef);
 
-const CONSISTENCY: Parameter = ("consistency", Named::of::<Consistency>());
-const LIMIT: Parameter = ("limit", Named::of::<Limit>());
+const CONSISTENCY: Parameter = ("consistency", SchemaRef::of::<Consistency>());
+const LIMIT: Parameter = ("limit", SchemaRef::of::<Limit>());
 
 /// The parameters of any route that reads the replicated state.
 pub const READ: &[Parameter] = &[CONSISTENCY];
-pub const CLUSTER: &[Parameter] = &[CONSISTENCY, ("digest", Named::of::<Truth>())];
+pub const CLUSTER: &[Parameter] = &[CONSISTENCY, ("digest", SchemaRef::of::<BooleanParameter>())];
 pub const PLANS: &[Parameter] = &[
     CONSISTENCY,
     LIMIT,
-    ("cursor", Named::of::<PlanId>()),
-    ("status", Named::of::<PlanStatus>()),
+    ("cursor", SchemaRef::of::<PlanId>()),
+    ("status", SchemaRef::of::<PlanStatus>()),
 ];
-pub const FAMILY: Parameter = ("family", Named::of::<Family>());
+pub const FAMILY: Parameter = ("family", SchemaRef::of::<Family>());
 pub const JOURNAL: &[Parameter] = &[
     FAMILY,
     LIMIT,
-    ("cursor", Named::of::<Place>()),
-    ("order", Named::of::<Order>()),
-    ("plan", Named::of::<PlanId>()),
-    ("node", Named::of::<NodeName>()),
-    ("by", Named::of::<NodeName>()),
-    ("since", Named::of::<Moment>()),
-    ("until", Named::of::<Moment>()),
-    ("brief", Named::of::<Truth>()),
-    ("overview", Named::of::<Truth>()),
+    ("cursor", SchemaRef::of::<JournalCursor>()),
+    ("order", SchemaRef::of::<Order>()),
+    ("plan", SchemaRef::of::<PlanId>()),
+    ("node", SchemaRef::of::<NodeName>()),
+    ("by", SchemaRef::of::<NodeName>()),
+    ("since", SchemaRef::of::<Moment>()),
+    ("until", SchemaRef::of::<Moment>()),
+    ("brief", SchemaRef::of::<BooleanParameter>()),
+    ("overview", SchemaRef::of::<BooleanParameter>()),
 ];
-pub const UPLOAD: &[Parameter] = &[("version", Named::of::<Version>())];
+pub const UPLOAD: &[Parameter] = &[("version", SchemaRef::of::<Version>())];
 pub const LOG: &[Parameter] = &[LIMIT];
-pub const WAIT: &[Parameter] = &[("wait", Named::of::<Millis>())];
+pub const WAIT: &[Parameter] = &[("wait", SchemaRef::of::<Millis>())];
 
 /// The schema of a boolean parameter, which defaults to false.
-struct Truth;
+struct BooleanParameter;
 
 /// The schema of the page size, which defaults to 100.
 struct Limit;
 
-impl PartialSchema for Truth {
+impl PartialSchema for BooleanParameter {
     fn schema() -> RefOr<Schema> {
         ObjectBuilder::new().schema_type(Type::Boolean).into()
     }
 }
 
-impl ToSchema for Truth {}
+impl ToSchema for BooleanParameter {}
 
 impl PartialSchema for Limit {
     fn schema() -> RefOr<Schema> {

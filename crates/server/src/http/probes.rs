@@ -14,25 +14,29 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use axum::routing::get;
 
-use super::api::Api;
+use super::api::ApiState;
 use super::error::Problem;
 use super::middleware::auth;
-use super::middleware::auth::Entrance;
+use super::middleware::auth::ListenerKind;
 use super::transport::certificate::Certificate;
 use crate::control::service::Readiness;
 use crate::metrics;
 
 #[derive(Clone)]
 struct Probes {
-    api: Arc<Api>,
+    api: Arc<ApiState>,
     certificate: Option<Arc<Certificate>>,
     /// Whether the listener is bound to a loopback address, so that every caller is on this host.
     is_local: bool,
 }
 
 /// Builds the router for a probe listener that is bound to the given address.
-pub fn router(api: Arc<Api>, certificate: Option<Arc<Certificate>>, listens: IpAddr) -> Router {
-    let is_local = listens.is_loopback();
+pub fn router(
+    api: Arc<ApiState>,
+    certificate: Option<Arc<Certificate>>,
+    bind_address: IpAddr,
+) -> Router {
+    let is_local = bind_address.is_loopback();
     Router::new()
         // This host's database can receive traffic.
         .route("/ready", get(ready))
@@ -49,23 +53,26 @@ pub fn router(api: Arc<Api>, certificate: Option<Arc<Certificate>>, listens: IpA
 }
 
 async fn ready(State(probes): State<Probes>) -> (StatusCode, &'static str) {
-    word(probes.api.core.readiness(), |readiness| {
+    readiness_response(probes.api.core.readiness(), |readiness| {
         readiness.database_ready
     })
 }
 
 async fn healthz(State(probes): State<Probes>) -> (StatusCode, &'static str) {
-    word(probes.api.core.readiness(), |readiness| readiness.alive)
+    readiness_response(probes.api.core.readiness(), |readiness| readiness.alive)
 }
 
 async fn readyz(State(probes): State<Probes>) -> (StatusCode, &'static str) {
-    word(probes.api.core.readiness(), |readiness| {
+    readiness_response(probes.api.core.readiness(), |readiness| {
         readiness.member_ready
     })
 }
 
-fn word(readiness: Readiness, asked: fn(&Readiness) -> bool) -> (StatusCode, &'static str) {
-    if asked(&readiness) {
+fn readiness_response(
+    readiness: Readiness,
+    is_ready: fn(&Readiness) -> bool,
+) -> (StatusCode, &'static str) {
+    if is_ready(&readiness) {
         (StatusCode::OK, "ready\n")
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, "not ready\n")
@@ -73,40 +80,40 @@ fn word(readiness: Readiness, asked: fn(&Readiness) -> bool) -> (StatusCode, &'s
 }
 
 async fn metrics(State(probes): State<Probes>, headers: HeaderMap) -> Response<Body> {
-    let told = probes.told(&headers).await;
-    told.unwrap_or_else(Problem::into_response)
+    let metrics_response = probes.metrics_response(&headers).await;
+    metrics_response.unwrap_or_else(Problem::into_response)
 }
 
 impl Probes {
-    async fn told(&self, headers: &HeaderMap) -> Result<Response<Body>, Problem> {
+    async fn metrics_response(&self, headers: &HeaderMap) -> Result<Response<Body>, Problem> {
         let core = &self.api.core;
         let state = core.read(Consistency::Local).await?.state;
         let identity = core.identity();
         if !self.is_local {
-            auth::principal(&self.api, Entrance::Network, headers, &state)?;
+            auth::principal(&self.api, ListenerKind::Network, headers, &state)?;
         }
         let consensus = core.consensus();
-        let leads = consensus.leader == Some(identity.member);
+        let is_leader = consensus.leader == Some(identity.member);
         let until = self.certificate.as_ref();
         let until = until.and_then(|certificate| certificate.expiry());
-        let seen = metrics::Seen {
-            waits: if leads {
+        let seen = metrics::ScrapeInput {
+            waits: if is_leader {
                 core.explain().await.unwrap_or_default()
             } else {
                 Vec::new()
             },
             node: identity.node,
-            host: core.own_host(),
+            host: core.local_host_view(),
             wall_ms: core.wall_ms(),
             certificate_until_ms: until.and_then(unix_ms),
             cache_hit_ratio: self.api.cache.hit_ratio(),
             consensus,
-            leads,
+            leads: is_leader,
         };
         // Writing to a string cannot fail.
         let text = metrics::text(&state, &seen).unwrap_or_default();
         let mut response = Response::new(Body::from(text));
-        let kind = HeaderValue::from_static(metrics::KIND);
+        let kind = HeaderValue::from_static(metrics::CONTENT_TYPE);
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
         Ok(response)
     }

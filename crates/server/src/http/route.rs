@@ -5,7 +5,7 @@
 
 use std::future::Future;
 
-use aegis_updates_api::{Nothing, Success};
+use aegis_updates_api::{EmptyBody, Success};
 use aegis_updates_core::access::principal::Role;
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderValue, Method, Response, StatusCode, header};
@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 use utoipa::openapi::{Ref, RefOr, Schema};
 
-use super::api::{BODY_MAX, BODY_TIME_MAX};
-use super::call::{Answer, Call, json, malformed_body};
+use super::api::{BODY_MAX, BODY_TIMEOUT};
+use super::call::{Call, HandlerResult, json, malformed_body};
 use super::error::Problem;
 use super::kind::Kind;
 use super::parameters::{Parameter, READ};
@@ -33,30 +33,30 @@ pub struct Route {
     /// The accepted query parameters.
     pub query: &'static [Parameter],
     /// Whether the route accepts a plan revision in `If-Match`.
-    pub revised: bool,
-    pub body: Named,
+    pub accepts_if_match: bool,
+    pub body: SchemaRef,
     /// The media type of the request body.
-    pub takes: &'static str,
-    pub answer: Form,
+    pub body_media_type: &'static str,
+    pub response: ResponseSpec,
     pub handle: Handle,
 }
 
-type Handle = Box<dyn Fn(Call, Body) -> BoxFuture<'static, Answer> + Send + Sync>;
+type Handle = Box<dyn Fn(Call, Body) -> BoxFuture<'static, HandlerResult> + Send + Sync>;
 
 /// A type-erased OpenAPI schema. `collect` appends the schema and every schema that it refers to.
 #[derive(Clone, Copy)]
-pub struct Named {
+pub struct SchemaRef {
     pub name: fn() -> String,
     pub collect: fn(&mut Vec<(String, RefOr<Schema>)>),
 }
 
 /// Describes a route's successful response for the OpenAPI document.
-pub struct Form {
+pub struct ResponseSpec {
     pub statuses: &'static [u16],
-    pub kind: &'static str,
-    pub body: Named,
+    pub media_type: &'static str,
+    pub body: SchemaRef,
     /// Whether the response has the plan's revision as its `ETag`.
-    pub tagged: bool,
+    pub has_etag: bool,
 }
 
 pub const JSON: &str = "application/json";
@@ -68,27 +68,27 @@ pub const EVENTS: &str = "text/event-stream";
 pub trait RequestBody: Sized + Send + 'static {
     const KIND: &'static str = JSON;
 
-    fn described() -> Named;
+    fn body_schema() -> SchemaRef;
 
     fn read(call: &mut Call, body: Body) -> impl Future<Output = Result<Self, Problem>> + Send;
 }
 
 /// A type that a handler can return.
 pub trait Respond: Send + 'static {
-    fn form() -> Form;
+    fn response_spec() -> ResponseSpec;
 
     fn respond(self) -> Response<Body>;
 }
 
 /// A response with status `STATUS` if the request did something new, and 200 if it had already been
 /// done.
-pub struct New<const STATUS: u16, T> {
+pub struct Created<const STATUS: u16, T> {
     pub is_new: bool,
     pub body: T,
 }
 
 /// A response with the plan's revision as its `ETag`.
-pub struct Tagged<T> {
+pub struct WithEtag<T> {
     pub revision: u64,
     pub body: T,
 }
@@ -112,10 +112,10 @@ where
     W: Future<Output = Result<T, Problem>> + Send,
     T: Respond,
 {
-    type Body = Nothing;
+    type Body = EmptyBody;
     type Answer = T;
 
-    fn run(self, call: Call, _: Nothing) -> impl Future<Output = Result<T, Problem>> + Send {
+    fn run(self, call: Call, _: EmptyBody) -> impl Future<Output = Result<T, Problem>> + Send {
         self(call)
     }
 }
@@ -173,10 +173,10 @@ impl Route {
             path,
             role,
             summary,
-            revised: false,
-            body: H::Body::described(),
-            takes: H::Body::KIND,
-            answer: H::Answer::form(),
+            accepts_if_match: false,
+            body: H::Body::body_schema(),
+            body_media_type: H::Body::KIND,
+            response: H::Answer::response_spec(),
             handle: Box::new(move |mut call, body| {
                 Box::pin(async move {
                     let body = H::Body::read(&mut call, body).await?;
@@ -190,9 +190,9 @@ impl Route {
         Self { query, ..self }
     }
 
-    pub fn revised(self) -> Self {
+    pub fn accepts_if_match(self) -> Self {
         Self {
-            revised: true,
+            accepts_if_match: true,
             ..self
         }
     }
@@ -204,7 +204,7 @@ impl Route {
     }
 }
 
-impl Named {
+impl SchemaRef {
     pub const fn of<T: ToSchema>() -> Self {
         Self {
             name: || T::name().into_owned(),
@@ -222,25 +222,25 @@ impl Named {
 
 /// Buffers the body and parses it as JSON. An empty body is treated as `{}`.
 impl<T: DeserializeOwned + ToSchema + Send + 'static> RequestBody for T {
-    fn described() -> Named {
-        Named::of::<T>()
+    fn body_schema() -> SchemaRef {
+        SchemaRef::of::<T>()
     }
 
     async fn read(call: &mut Call, body: Body) -> Result<Self, Problem> {
-        let bytes = whole(body).await?;
-        call.key_over(&bytes)?;
+        let bytes = read_body(body).await?;
+        call.set_idempotency_key(&bytes)?;
         let bytes: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
         serde_json::from_slice(bytes).map_err(|error| malformed_body(&error))
     }
 }
 
 impl<T: Serialize + ToSchema + Send + 'static> Respond for T {
-    fn form() -> Form {
-        Form {
+    fn response_spec() -> ResponseSpec {
+        ResponseSpec {
             statuses: &[200],
-            kind: JSON,
-            body: Named::of::<T>(),
-            tagged: false,
+            media_type: JSON,
+            body: SchemaRef::of::<T>(),
+            has_etag: false,
         }
     }
 
@@ -249,11 +249,11 @@ impl<T: Serialize + ToSchema + Send + 'static> Respond for T {
     }
 }
 
-impl<const STATUS: u16, T: Respond> Respond for New<STATUS, T> {
-    fn form() -> Form {
-        Form {
+impl<const STATUS: u16, T: Respond> Respond for Created<STATUS, T> {
+    fn response_spec() -> ResponseSpec {
+        ResponseSpec {
             statuses: &[STATUS, 200],
-            ..T::form()
+            ..T::response_spec()
         }
     }
 
@@ -266,11 +266,11 @@ impl<const STATUS: u16, T: Respond> Respond for New<STATUS, T> {
     }
 }
 
-impl<T: Respond> Respond for Tagged<T> {
-    fn form() -> Form {
-        Form {
-            tagged: true,
-            ..T::form()
+impl<T: Respond> Respond for WithEtag<T> {
+    fn response_spec() -> ResponseSpec {
+        ResponseSpec {
+            has_etag: true,
+            ..T::response_spec()
         }
     }
 
@@ -284,12 +284,12 @@ impl<T: Respond> Respond for Tagged<T> {
 }
 
 /// Buffers a request body, enforcing the size limit and the timeout.
-async fn whole(body: Body) -> Result<Bytes, Problem> {
+async fn read_body(body: Body) -> Result<Bytes, Problem> {
     let limited = http_body_util::Limited::new(body, BODY_MAX);
     let collected = http_body_util::BodyExt::collect(limited);
-    let collected = tokio::time::timeout(BODY_TIME_MAX, collected).await;
-    let late = |_| Kind::BodyTooSlow.problem("timed out reading the request body");
-    match collected.map_err(late)? {
+    let collected = tokio::time::timeout(BODY_TIMEOUT, collected).await;
+    let timed_out = |_| Kind::BodyTooSlow.problem("timed out reading the request body");
+    match collected.map_err(timed_out)? {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<http_body_util::LengthLimitError>() => Err(Kind::BodyTooLarge
             .problem(format!(

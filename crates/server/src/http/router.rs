@@ -17,12 +17,12 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodFilter, get, on};
 use tokio::time::Instant;
 
-use super::api::Api;
-use super::call::{self, Answer, Call, Query};
+use super::api::ApiState;
+use super::call::{self, Call, HandlerResult, Query};
 use super::error::Problem;
 use super::kind::Kind;
 use super::middleware::auth;
-use super::middleware::auth::Entrance;
+use super::middleware::auth::ListenerKind;
 use super::route::Route;
 use super::routes::{
     artifacts, begin, cache, cluster, edit, epochs, events, export, holds, journal, members, nodes,
@@ -62,7 +62,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     resources.into_iter().flatten().collect()
 });
 
-pub fn router(api: &Arc<Api>) -> Router {
+pub fn router(api: &Arc<ApiState>) -> Router {
     let mut router = Router::new();
     for route in ROUTES.iter() {
         let Ok(filter) = MethodFilter::try_from(route.method.clone()) else {
@@ -74,24 +74,28 @@ pub fn router(api: &Arc<Api>) -> Router {
     }
     router
         .route(openapi::PATH, get(openapi::serve))
-        .merge(dashboard::router().route_layer(from_fn_with_state(Arc::clone(api), named)))
+        .merge(dashboard::router().route_layer(from_fn_with_state(Arc::clone(api), check_host)))
         .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
 }
 
 /// Middleware that serves the web page only under this daemon's allowed hostnames.
-async fn named(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response<Body> {
-    match api.names.check(request.headers()) {
+async fn check_host(
+    State(api): State<Arc<ApiState>>,
+    request: Request,
+    next: Next,
+) -> Response<Body> {
+    match api.allowed_hosts.check(request.headers()) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     }
 }
 
 /// Handles one request, logs it, and adds its ID to the response.
-async fn serve(api: Arc<Api>, route: &'static Route, request: Request) -> Response<Body> {
+async fn serve(api: Arc<ApiState>, route: &'static Route, request: Request) -> Response<Body> {
     let id = request_id(request.headers());
     let method = request.method().clone();
-    let mut response = answer(api, route, request)
+    let mut response = dispatch(api, route, request)
         .await
         .unwrap_or_else(Problem::into_response);
     tracing::debug!(request = %id, %method, path = route.path, status = response.status().as_u16());
@@ -102,22 +106,22 @@ async fn serve(api: Arc<Api>, route: &'static Route, request: Request) -> Respon
 }
 
 /// Authenticates, rate-limits and authorizes a request, then runs the route's handler.
-async fn answer(api: Arc<Api>, route: &Route, request: Request) -> Answer {
+async fn dispatch(api: Arc<ApiState>, route: &Route, request: Request) -> HandlerResult {
     let arrived = Instant::now();
     let (mut parts, body) = request.into_parts();
-    let entrance = parts.extensions.remove().unwrap_or(Entrance::Network);
-    let by_cookie = session::of(&parts.headers).is_some();
+    let listener_kind = parts.extensions.remove().unwrap_or(ListenerKind::Network);
+    let by_cookie = session::authenticating_cookie(&parts.headers).is_some();
     if by_cookie {
-        api.names.check(&parts.headers)?;
+        api.allowed_hosts.check(&parts.headers)?;
     }
     let reading = api.core.read(Consistency::Local).await?;
-    let principal = auth::principal(&api, entrance, &parts.headers, &reading.state);
+    let principal = auth::principal(&api, listener_kind, &parts.headers, &reading.state);
     drop(reading);
-    api.admit(principal.as_ref().ok())?;
+    api.check_rate_limit(principal.as_ref().ok())?;
     let principal = principal?;
     authorize(&principal, route.role)?;
     if route.is_write() && by_cookie {
-        session::check_page(&parts.headers)?;
+        session::check_same_origin(&parts.headers)?;
     }
     let params = RawPathParams::from_request_parts(&mut parts, &()).await;
     let params = params.map_err(|_| Kind::MalformedPath.problem("the path is not valid UTF-8"))?;
@@ -142,7 +146,7 @@ async fn answer(api: Arc<Api>, route: &Route, request: Request) -> Answer {
         reason,
         request: None,
     };
-    shared::answer(route, call, body).await
+    shared::handle(route, call, body).await
 }
 
 fn authorize(principal: &Principal, needed: Role) -> Result<(), Problem> {

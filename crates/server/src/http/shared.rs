@@ -13,28 +13,28 @@ use axum::http::{Method, Response, header};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-use super::call::{Answer, Call};
+use super::call::{Call, HandlerResult};
 use super::error::Problem;
 use super::route::Route;
 
-const SHARED_FOR: Duration = Duration::from_secs(1);
+const CACHE_TTL: Duration = Duration::from_secs(1);
 /// The routes that the page polls. Their responses must not depend on the caller.
 const PATHS: [&str; 5] = ["/summary", "/journal", "/plans", "/plans/{id}", "/releases"];
 
-type Made = Arc<OnceCell<(Instant, Response<Bytes>)>>;
+type CacheEntry = Arc<OnceCell<(Instant, Response<Bytes>)>>;
 
 /// The cached and in-progress responses, by path and query.
 #[derive(Default)]
-pub struct Shared(Mutex<BTreeMap<String, Made>>);
+pub struct ResponseCache(Mutex<BTreeMap<String, CacheEntry>>);
 
-impl Shared {
+impl ResponseCache {
     /// Evicts expired entries and returns the entry for `uri`.
-    fn of(&self, uri: String) -> Made {
+    fn entry(&self, uri: String) -> CacheEntry {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, made| match made.get() {
-            Some((at, _)) => at.elapsed() < SHARED_FOR,
+        all.retain(|_, entry| match entry.get() {
+            Some((at, _)) => at.elapsed() < CACHE_TTL,
             // Keep an unfinished entry while a request is waiting for it.
-            None => Arc::strong_count(made) > 1,
+            None => Arc::strong_count(entry) > 1,
         });
         Arc::clone(all.entry(uri).or_default())
     }
@@ -42,20 +42,20 @@ impl Shared {
 
 /// Runs the route's handler, or reuses a cached response if the request allows it. The request must
 /// already be authorized.
-pub async fn answer(route: &Route, call: Call, body: Body) -> Answer {
+pub async fn handle(route: &Route, call: Call, body: Body) -> HandlerResult {
     let age = call.headers.get(header::CACHE_CONTROL);
-    let may_be_old = age.is_some_and(|age| age == "max-age=1");
-    if !(may_be_old && route.method == Method::GET && PATHS.contains(&route.path)) {
+    let allows_cached = age.is_some_and(|age| age == "max-age=1");
+    if !(allows_cached && route.method == Method::GET && PATHS.contains(&route.path)) {
         return (route.handle)(call, body).await;
     }
-    let made = call.api.shared.of(call.uri.to_string());
+    let entry = call.api.response_cache.entry(call.uri.to_string());
     let make = || async move {
-        let answer = (route.handle)(call, body).await;
-        let (head, body) = answer.unwrap_or_else(Problem::into_response).into_parts();
+        let handle = (route.handle)(call, body).await;
+        let (head, body) = handle.unwrap_or_else(Problem::into_response).into_parts();
         // The body is already in memory, so it needs no size limit.
         let bytes = to_bytes(body, usize::MAX).await.unwrap_or_default();
         (Instant::now(), Response::from_parts(head, bytes))
     };
-    let (_, response) = made.get_or_init(make).await;
+    let (_, response) = entry.get_or_init(make).await;
     Ok(response.clone().map(Body::from))
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::AtomicU64;
 
-use aegis_updates_api::member::{Consensus, HostView};
+use aegis_updates_api::member::{HostView, RaftStatus};
 use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::decision::waiting::{Wait, WaitKind};
@@ -27,14 +27,14 @@ use prometheus_client::registry::Registry;
 use self::catalog::Metric;
 
 /// The media type of the output of `text`.
-pub const KIND: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 type Labels = Vec<(&'static str, String)>;
 
 /// The inputs to a scrape other than the cluster state.
-pub struct Seen {
+pub struct ScrapeInput {
     pub node: NodeName,
-    pub consensus: Consensus,
+    pub consensus: RaftStatus,
     pub leads: bool,
     pub host: HostView,
     /// What the cluster is waiting for. Used only on the leader.
@@ -81,45 +81,45 @@ fn labels<const N: usize>(metric: &Metric, values: [String; N]) -> Labels {
     metric.labels.iter().copied().zip(values).collect()
 }
 
-pub fn text(state: &State, seen: &Seen) -> Result<String, fmt::Error> {
+pub fn text(state: &State, input: &ScrapeInput) -> Result<String, fmt::Error> {
     let mut scrape = Scrape(Registry::with_prefix("aegis_updates"));
-    add_daemon(&mut scrape, state, seen);
-    if let Some(sample) = &seen.host.sample {
-        add_database(&mut scrape, state, &seen.node, sample);
+    add_daemon(&mut scrape, state, input);
+    if let Some(sample) = &input.host.sample {
+        add_database(&mut scrape, state, &input.node, sample);
     }
-    add_step(&mut scrape, state, &seen.node);
+    add_step(&mut scrape, state, &input.node);
     add_plans(&mut scrape, state);
-    if seen.leads {
-        add_waits(&mut scrape, state, seen);
+    if input.leads {
+        add_waits(&mut scrape, state, input);
     }
     let mut text = String::new();
     encode(&mut text, &scrape.0)?;
     Ok(text)
 }
 
-fn add_daemon(scrape: &mut Scrape, state: &State, seen: &Seen) {
-    let consensus = &seen.consensus;
+fn add_daemon(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {
+    let consensus = &input.consensus;
     let version = env!("CARGO_PKG_VERSION").to_owned();
     scrape.gauges(&catalog::BUILD_INFO, [([version], 1.0)]);
-    scrape.gauge(&catalog::IS_LEADER, Some(flag(seen.leads)));
+    scrape.gauge(&catalog::IS_LEADER, Some(flag(input.leads)));
     scrape.gauge(&catalog::HAS_LEADER, Some(flag(consensus.leader.is_some())));
     scrape.gauge(
         &catalog::QUORUM_ACK_AGE,
         consensus.quorum_ack_age_ms.map(seconds),
     );
     scrape.gauge(&catalog::APPLIED_INDEX, Some(consensus.applied as f64));
-    let remaining = |until_ms: u64| (until_ms as f64 - seen.wall_ms as f64) / 1_000.0;
+    let remaining = |until_ms: u64| (until_ms as f64 - input.wall_ms as f64) / 1_000.0;
     scrape.gauge(
         &catalog::CERTIFICATE_EXPIRY,
-        seen.certificate_until_ms.map(remaining),
+        input.certificate_until_ms.map(remaining),
     );
     // Join tokens are short-lived by design, and would keep the expiry alert firing.
     let tokens = state.tokens.values();
     let tokens =
-        tokens.filter(|token| token.grants != Permission::Join && token.is_valid_at(seen.wall_ms));
+        tokens.filter(|token| token.grants != Permission::Join && token.is_valid_at(input.wall_ms));
     let next_expiry = tokens.map(|token| token.expires_wall_ms).min();
     scrape.gauge(&catalog::TOKEN_EXPIRY, next_expiry.map(remaining));
-    scrape.gauge(&catalog::CACHE_HIT_RATIO, Some(seen.cache_hit_ratio));
+    scrape.gauge(&catalog::CACHE_HIT_RATIO, Some(input.cache_hit_ratio));
     let received = [&FROM_ORIGIN, &FROM_MEMBER, &FROM_UPLOAD]
         .map(|from| ([from.source.to_owned()], from.bytes()));
     scrape.counters(&catalog::ARTIFACT_BYTES, received);
@@ -184,19 +184,19 @@ fn add_plans(scrape: &mut Scrape, state: &State) {
     );
 }
 
-fn add_waits(scrape: &mut Scrape, state: &State, seen: &Seen) {
-    let blocked = seen.waits.iter().filter_map(|wait| {
+fn add_waits(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {
+    let blocked = input.waits.iter().filter_map(|wait| {
         let gate = wait.code.strip_prefix("gate_")?.to_owned();
-        Some(([gate], waited(state, wait)))
+        Some(([gate], wait_seconds(state, wait)))
     });
     scrape.gauges(&catalog::GATE_BLOCKED, blocked);
     let needs_operator = |wait: &Wait| wait.kind == WaitKind::NeedsPerson;
-    let waits = seen.waits.iter().map(|wait| {
+    let waits = input.waits.iter().map(|wait| {
         let labels = [wait.code.clone(), needs_operator(wait).to_string()];
-        (labels, waited(state, wait))
+        (labels, wait_seconds(state, wait))
     });
     scrape.gauges(&catalog::PLAN_WAITING, waits);
-    let count = seen
+    let count = input
         .waits
         .iter()
         .filter(|wait| needs_operator(wait))
@@ -206,14 +206,14 @@ fn add_waits(scrape: &mut Scrape, state: &State, seen: &Seen) {
 
 /// Returns how long a wait has lasted, in seconds. If its start was not recorded, uses the time
 /// since a node of its plan last made progress.
-fn waited(state: &State, wait: &Wait) -> f64 {
-    let stood = || {
-        let is_its = |plan: &&Plan| wait.plan.is_none_or(|id| id == plan.id);
-        let nodes = state.live_plans().find(is_its)?.nodes.values();
+fn wait_seconds(state: &State, wait: &Wait) -> f64 {
+    let since_last_progress = || {
+        let is_matching = |plan: &&Plan| wait.plan.is_none_or(|id| id == plan.id);
+        let nodes = state.live_plans().find(is_matching)?.nodes.values();
         let moved = nodes.map(|node| node.since_run_ms).max()?;
         Some(state.run_ms().saturating_sub(moved))
     };
-    seconds(wait.for_ms.or_else(stood).unwrap_or_default())
+    seconds(wait.for_ms.or_else(since_last_progress).unwrap_or_default())
 }
 
 fn flag(is: bool) -> f64 {

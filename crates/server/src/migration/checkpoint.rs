@@ -69,7 +69,7 @@ pub async fn propose(
     };
     let checkpoint = Checkpoint {
         index: state.head.applied,
-        state: encode(image::all(state)?),
+        state: encode(image::all_rows(state)?),
         journal_from,
         journal: encode(journal),
     };
@@ -89,8 +89,10 @@ pub fn apply(state: &mut State, position: Position, payload: &[u8]) -> Result<Ap
     let decode =
         |(key, value): &(Base64, Base64)| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
     let row = |column, key, value| Row { column, key, value };
-    let unwritten = image::changed(state)?.into_iter().map(|(key, _)| key);
-    let stored = image::all(state)?.into_iter().map(|(key, _)| key);
+    let unwritten = image::take_changed_rows(state)?
+        .into_iter()
+        .map(|(key, _)| key);
+    let stored = image::all_rows(state)?.into_iter().map(|(key, _)| key);
     let mut rows: Vec<Row> = unwritten
         .chain(stored)
         .map(|key| row(Column::Application, key, None))
@@ -100,7 +102,7 @@ pub fn apply(state: &mut State, position: Position, payload: &[u8]) -> Result<Ap
     state.head.migrated_at = None;
     apply_first_of_term(state, position);
 
-    let adopted = image::all(state)?.into_iter();
+    let adopted = image::all_rows(state)?.into_iter();
     rows.extend(adopted.map(|(key, value)| row(Column::Application, key, Some(value))));
     let journal = checkpoint.journal.iter().map(decode);
     rows.extend(journal.map(|(key, value)| row(Column::Journal, key, Some(value))));

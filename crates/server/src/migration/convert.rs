@@ -56,7 +56,7 @@ pub fn state(rows: Vec<Stored>) -> Result<Option<Vec<Stored>>, String> {
     }
     state.head.version = Cluster::SECOND;
     state.head.migrated_at = Some(state.head.applied);
-    image::all(&state).map(Some)
+    image::all_rows(&state).map(Some)
 }
 
 fn add_row(state: &mut State, key: &str, mut row: Value) -> Result<(), String> {

@@ -62,7 +62,7 @@ pub fn is_needed(data_dir: &Path) -> bool {
 
 /// Migrates a data directory. `member` is `None` if the host has not joined a cluster. Blocking.
 pub fn run(paths: &HostPaths<'_>, member: Option<Identity>) -> Result<(), Error> {
-    let _lock = ExecutorLock::take(paths.executor_lock)?;
+    let _lock = ExecutorLock::try_acquire(paths.executor_lock)?;
     tracing::info!(directory = %paths.data_dir.display(), "migrating from stored format 1");
     // Converted before the first write, so that a damaged ledger leaves the directory unchanged.
     let ledger = read_ledger(paths.ledger)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aegis_updates_host::files::{Error, at};
 use aegis_updates_host::json_file;
-use aegis_updates_host::process::Life;
+use aegis_updates_host::process::ProcessIdentity;
 use rustix::process::Signal;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -31,14 +31,14 @@ struct Status {
 /// `database.json` in format 1.
 #[derive(Deserialize)]
 struct ProcessRecord {
-    life: Option<Life>,
+    life: Option<ProcessIdentity>,
     sessions: Vec<u32>,
     boot: String,
 }
 
 /// Stops the old supervisor and converts its state. The daemon starts a new supervisor later.
 pub fn take_over(old: &Path, new: &Path) -> Result<(), Error> {
-    end_old_supervisor(old).map_err(at("end the old supervisor in", old))?;
+    kill_old_supervisor(old).map_err(at("end the old supervisor in", old))?;
     let log = old.join("resident.log");
     if log.exists() {
         fs::rename(&log, new.join("resident.log")).map_err(at("move", &log))?;
@@ -66,7 +66,7 @@ pub fn take_over(old: &Path, new: &Path) -> Result<(), Error> {
 
 /// Uses SIGKILL, because on SIGTERM the old supervisor stops the database. The database has its
 /// own session and writes to a file, so it is not affected.
-fn end_old_supervisor(directory: &Path) -> io::Result<()> {
+fn kill_old_supervisor(directory: &Path) -> io::Result<()> {
     let status = match call(directory, &json!({ "verb": "status" })) {
         Err(error)
             if matches!(
@@ -78,7 +78,7 @@ fn end_old_supervisor(directory: &Path) -> io::Result<()> {
         }
         status => status?,
     };
-    let process = Life::of(status.resident_pid);
+    let process = ProcessIdentity::from_pid(status.resident_pid);
     if status.stopping {
         // A new supervisor would send a second SIGTERM, which can interrupt the database's save.
         let timeout_ms = STOP_TIMEOUT.as_millis();

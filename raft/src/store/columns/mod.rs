@@ -26,7 +26,7 @@ pub(super) mod key {
     pub(in crate::store) const VOTE: &[u8] = b"vote";
     pub(in crate::store) const PURGED: &[u8] = b"purged";
     pub(in crate::store) const APPLIED: &[u8] = b"applied";
-    pub(in crate::store) const IMAGE: &[u8] = b"image";
+    pub(in crate::store) const SNAPSHOT: &[u8] = b"image";
     pub(in crate::store) const INSTALLING: &[u8] = b"installing";
     pub(in crate::store) const APPENDED: &[u8] = b"appended";
     pub(in crate::store) const REPORT: &[u8] = b"report";
@@ -34,10 +34,10 @@ pub(super) mod key {
 
 /// The `meta` key prefix for the peers' report numbers (see `store::reports`), with one row per
 /// member.
-pub(super) const HEARD: &[u8] = b"heard/";
+pub(super) const PEER_REPORT_PREFIX: &[u8] = b"heard/";
 
-pub(super) fn heard_key(member: u64) -> Vec<u8> {
-    [HEARD, &index_key(member)].concat()
+pub(super) fn peer_report_key(member: u64) -> Vec<u8> {
+    [PEER_REPORT_PREFIX, &index_key(member)].concat()
 }
 
 /// An upper bound for all keys. Application keys are shorter than this, and log keys are eight

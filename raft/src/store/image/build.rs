@@ -14,18 +14,18 @@ use super::super::columns::{JOURNAL, META, STATE, key};
 use super::super::disk::Disk;
 use super::super::state::AppliedRow;
 use super::format::Writer;
-use super::{ImageFile, Pointer, file_name, remove_older};
+use super::{SnapshotFile, SnapshotPointer, file_name, remove_older};
 use crate::durable::sync_directory;
 use crate::encoding::decode;
 use crate::platform::rocks::{IteratorMode, WriteBatch};
-use crate::platform::{apart, off_runtime};
-use crate::types::{Elected, Types};
+use crate::platform::{run_blocking, spawn_background};
+use crate::types::{CommittedLeaderId, Types};
 
-type Built = Snapshot<Elected, u64, crate::application::Node, ImageFile>;
+type BuiltSnapshot = Snapshot<CommittedLeaderId, u64, crate::application::Node, SnapshotFile>;
 
 /// A snapshot build that is running on a background thread.
 pub(crate) struct Builder {
-    result: Option<oneshot::Receiver<io::Result<Pointer>>>,
+    result: Option<oneshot::Receiver<io::Result<SnapshotPointer>>>,
     disk: Arc<Disk>,
 }
 
@@ -36,7 +36,7 @@ impl Builder {
         let (taken_sender, taken) = oneshot::channel();
         let (sender, result) = oneshot::channel();
         let worker = disk.clone();
-        let spawned = apart("raft-image", move || {
+        let spawned = spawn_background("raft-image", move || {
             let built = build(&worker, taken_sender);
             // Release the database before sending the result, so that the receiver can close it.
             drop(worker);
@@ -64,38 +64,39 @@ impl Builder {
 }
 
 impl RaftSnapshotBuilder<Types> for Builder {
-    type SnapshotData = ImageFile;
+    type SnapshotData = SnapshotFile;
 
-    async fn build_snapshot(&mut self) -> io::Result<Built> {
-        let ended = || io::Error::other("the Raft snapshot builder stopped before it finished");
+    async fn build_snapshot(&mut self) -> io::Result<BuiltSnapshot> {
+        let stopped = || io::Error::other("the Raft snapshot builder stopped before it finished");
         let pointer = self
             .result
             .take()
-            .ok_or_else(ended)?
+            .ok_or_else(stopped)?
             .await
-            .map_err(|_| ended())??;
+            .map_err(|_| stopped())??;
         let disk = self.disk.clone();
-        let pointer = off_runtime(move || adopt(&disk, pointer))
+        let pointer = run_blocking(move || make_current(&disk, pointer))
             .await
             .map_err(io::Error::other)??;
         Ok(Snapshot {
             meta: pointer.meta()?,
-            snapshot: pointer.open(&self.disk.images),
+            snapshot: pointer.open(&self.disk.snapshot_dir),
         })
     }
 }
 
 /// Makes `pointer` the current snapshot, unless a newer one was installed in the meantime. The
 /// pointer is synced before the old file is removed and before openraft purges the log.
-fn adopt(disk: &Disk, pointer: Pointer) -> io::Result<Pointer> {
-    let mut current = disk.image.lock().unwrap_or_else(PoisonError::into_inner);
+fn make_current(disk: &Disk, pointer: SnapshotPointer) -> io::Result<SnapshotPointer> {
+    let mut current = disk.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(newer) = current.as_ref()
         && newer.covered.last.map(|at| at.index) > pointer.covered.last.map(|at| at.index)
     {
         return Ok(newer.clone());
     }
     let mut batch = WriteBatch::default();
-    disk.database.put_meta(&mut batch, key::IMAGE, &pointer)?;
+    disk.database
+        .put_meta(&mut batch, key::SNAPSHOT, &pointer)?;
     fail_point("image.adopt.before");
     disk.database.write(batch)?;
     disk.database.sync()?;
@@ -106,7 +107,7 @@ fn adopt(disk: &Disk, pointer: Pointer) -> io::Result<Pointer> {
     Ok(pointer)
 }
 
-fn build(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<Pointer> {
+fn build(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer> {
     let result = write(disk, taken);
     result.inspect_err(|error| {
         disk.database
@@ -115,7 +116,7 @@ fn build(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<Pointer> {
     })
 }
 
-fn write(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<Pointer> {
+fn write(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer> {
     let database = disk.database.raw();
     let view = database.snapshot();
     disk.log_bytes.store(0, Ordering::Relaxed);
@@ -130,9 +131,9 @@ fn write(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<Pointer> {
         .transpose()?
         .unwrap_or_default();
     let name = file_name(&applied.covered);
-    let aside = disk.images.join(format!("{name}.building"));
+    let temp_path = disk.snapshot_dir.join(format!("{name}.building"));
     fail_point("image.build.before");
-    let mut writer = Writer::new(File::create(&aside)?, &applied)?;
+    let mut writer = Writer::new(File::create(&temp_path)?, &applied)?;
     for column in [STATE, JOURNAL] {
         for row in view.iterator_cf(disk.database.column(column)?, IteratorMode::Start) {
             let (row_key, value) = row.map_err(io::Error::other)?;
@@ -142,10 +143,10 @@ fn write(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<Pointer> {
     fail_point("image.build.written");
     let (bytes, sha256) = writer.finish()?;
     fail_point("image.build.synced");
-    fs::rename(&aside, disk.images.join(&name))?;
+    fs::rename(&temp_path, disk.snapshot_dir.join(&name))?;
     fail_point("image.build.renamed");
-    sync_directory(&disk.images)?;
-    Ok(Pointer {
+    sync_directory(&disk.snapshot_dir)?;
+    Ok(SnapshotPointer {
         file: name,
         bytes,
         sha256,

@@ -103,20 +103,20 @@ pub(super) struct Row {
 impl Reader {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let mut file = BufReader::with_capacity(BUFFER, File::open(path)?);
-        let magic: [u8; 8] = grant(&mut file)?;
+        let magic: [u8; 8] = read_array(&mut file)?;
         if &magic != MAGIC {
-            return Err(damaged("invalid magic number"));
+            return Err(corruption_error("invalid magic number"));
         }
-        let format = u32::from_le_bytes(grant(&mut file)?);
+        let format = u32::from_le_bytes(read_array(&mut file)?);
         if format > FORMAT {
-            return Err(damaged(&format!(
+            return Err(corruption_error(&format!(
                 "found format {format}, but this version supports up to {FORMAT}"
             )));
         }
-        let header_length = u32::from_le_bytes(grant(&mut file)?);
+        let header_length = u32::from_le_bytes(read_array(&mut file)?);
         let applied = decode(
             "Raft snapshot header",
-            &take_long(&mut file, header_length)?,
+            &read_bytes(&mut file, header_length)?,
         )?;
         Ok(Self {
             file,
@@ -127,13 +127,13 @@ impl Reader {
 
     /// Returns the next row, or `None` at the trailer. Fails if the trailer's row count is wrong.
     pub(super) fn row(&mut self) -> io::Result<Option<Row>> {
-        let [tag] = grant(&mut self.file)?;
+        let [tag] = read_array(&mut self.file)?;
         if tag == END {
-            let rows = u64::from_le_bytes(grant(&mut self.file)?);
+            let rows = u64::from_le_bytes(read_array(&mut self.file)?);
             return if rows == self.rows {
                 Ok(None)
             } else {
-                Err(damaged(&format!(
+                Err(corruption_error(&format!(
                     "expected {rows} rows, found {}",
                     self.rows
                 )))
@@ -143,11 +143,12 @@ impl Reader {
             .iter()
             .find(|(known, _)| *known == tag)
             .map(|(_, name)| *name);
-        let column = column.ok_or_else(|| damaged(&format!("unknown column tag {tag}")))?;
-        let key_length = u32::from_le_bytes(grant(&mut self.file)?);
-        let value_length = u32::from_le_bytes(grant(&mut self.file)?);
-        let key = take_long(&mut self.file, key_length)?;
-        let value = take_long(&mut self.file, value_length)?;
+        let column =
+            column.ok_or_else(|| corruption_error(&format!("unknown column tag {tag}")))?;
+        let key_length = u32::from_le_bytes(read_array(&mut self.file)?);
+        let value_length = u32::from_le_bytes(read_array(&mut self.file)?);
+        let key = read_bytes(&mut self.file, key_length)?;
+        let value = read_bytes(&mut self.file, value_length)?;
         self.rows += 1;
         Ok(Some(Row { column, key, value }))
     }
@@ -156,27 +157,27 @@ impl Reader {
         if self.file.fill_buf()?.is_empty() {
             return Ok(());
         }
-        Err(damaged("unexpected trailing data"))
+        Err(corruption_error("unexpected trailing data"))
     }
 }
 
 /// Parses the whole file and returns whether it is a snapshot that this version can read. Does not
 /// check the checksum.
 pub(super) fn is_readable(path: &Path) -> io::Result<bool> {
-    let whole = || {
+    let parse_all = || {
         let mut reader = Reader::open(path)?;
         while reader.row()?.is_some() {}
         reader.at_end()
     };
-    match whole() {
+    match parse_all() {
         Ok(()) => Ok(true),
-        Err(error) if is_damage(&error) => Ok(false),
+        Err(error) if is_corruption(&error) => Ok(false),
         Err(error) => Err(error),
     }
 }
 
 /// Distinguishes invalid file contents from an I/O failure.
-fn is_damage(error: &io::Error) -> bool {
+fn is_corruption(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
@@ -191,15 +192,15 @@ pub(super) fn digest(path: &Path) -> io::Result<(u64, [u8; 32])> {
     Ok((bytes, digest.finalize().into()))
 }
 
-fn grant<const N: usize>(file: &mut impl Read) -> io::Result<[u8; N]> {
+fn read_array<const N: usize>(file: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     file.read_exact(&mut bytes)?;
     Ok(bytes)
 }
 
-fn take_long(file: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
+fn read_bytes(file: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
     if length > LENGTH_MAX {
-        return Err(damaged(&format!(
+        return Err(corruption_error(&format!(
             "a length of {length} bytes exceeds the limit"
         )));
     }
@@ -219,7 +220,7 @@ fn length(bytes: &[u8]) -> io::Result<u32> {
         .ok_or_else(|| io::Error::other("a row is too large for a Raft snapshot"))
 }
 
-fn damaged(what: &str) -> io::Error {
+fn corruption_error(what: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
         format!("failed to read the Raft snapshot: {what}"),

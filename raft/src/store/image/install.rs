@@ -13,7 +13,7 @@ use super::super::columns::{AFTER_ALL, JOURNAL, STATE, key};
 use super::super::disk::Disk;
 use super::super::state::AppliedRow;
 use super::format::Reader;
-use super::{ImageFile, Pointer, file_name, remove_older, verify};
+use super::{SnapshotFile, SnapshotPointer, file_name, remove_older, verify};
 use crate::application::{RestoreError, StoredRow};
 use crate::durable::sync_directory;
 use crate::platform::rocks::WriteBatch;
@@ -24,15 +24,15 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Verifies the snapshot's checksum and returns its state rows, for restoring the application.
 pub(in crate::store) fn state_rows(
     disk: &Disk,
-    image: &ImageFile,
+    snapshot: &SnapshotFile,
 ) -> io::Result<impl Iterator<Item = StoredRow> + Send + use<>> {
-    if !verify(image)? {
-        return Err(disk.damaged(format!(
+    if !verify(snapshot)? {
+        return Err(disk.corruption_error(format!(
             "Raft snapshot {} does not match its checksum",
-            image.path.display()
+            snapshot.path.display()
         )));
     }
-    let mut reader = Reader::open(&image.path)?;
+    let mut reader = Reader::open(&snapshot.path)?;
     let rows = iter::from_fn(move || reader.row().transpose());
     Ok(rows.filter_map(|row| match row {
         Ok(row) => (row.column == STATE).then_some(Ok((row.key, row.value))),
@@ -42,21 +42,21 @@ pub(in crate::store) fn state_rows(
 
 /// Replaces the stored rows with the snapshot's and returns the new applied state. The application
 /// must already have been restored from this snapshot.
-pub(in crate::store) fn install(disk: &Disk, image: &ImageFile) -> io::Result<AppliedRow> {
+pub(in crate::store) fn install(disk: &Disk, snapshot: &SnapshotFile) -> io::Result<AppliedRow> {
     // Hold the lock throughout, so that a concurrent build does not delete this file when it
     // finishes.
-    let mut current = disk.image.lock().unwrap_or_else(PoisonError::into_inner);
-    let covered = Reader::open(&image.path)?.applied.covered;
-    let pointer = Pointer {
+    let mut current = disk.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+    let covered = Reader::open(&snapshot.path)?.applied.covered;
+    let pointer = SnapshotPointer {
         file: file_name(&covered),
-        bytes: image.bytes,
-        sha256: image.sha256,
+        bytes: snapshot.bytes,
+        sha256: snapshot.sha256,
         covered,
     };
     fail_point("image.install.before");
-    fs::rename(&image.path, disk.images.join(&pointer.file))?;
+    fs::rename(&snapshot.path, disk.snapshot_dir.join(&pointer.file))?;
     fail_point("image.install.renamed");
-    sync_directory(&disk.images)?;
+    sync_directory(&disk.snapshot_dir)?;
 
     let mut batch = WriteBatch::default();
     disk.database
@@ -74,33 +74,33 @@ pub(in crate::store) fn install(disk: &Disk, image: &ImageFile) -> io::Result<Ap
 
 /// Completes an installation that a crash interrupted.
 pub(in crate::store) fn resume(disk: &Disk) -> io::Result<()> {
-    let Some(pointer) = disk.database.meta::<Pointer>(key::INSTALLING)? else {
+    let Some(pointer) = disk.database.meta::<SnapshotPointer>(key::INSTALLING)? else {
         return Ok(());
     };
     tracing::warn!(
         file = pointer.file,
         "resuming an interrupted Raft snapshot installation"
     );
-    if !verify(&pointer.open(&disk.images))? {
-        return Err(disk.damaged(format!(
+    if !verify(&pointer.open(&disk.snapshot_dir))? {
+        return Err(disk.corruption_error(format!(
             "Raft snapshot {} does not match its checksum",
             pointer.file
         )));
     }
     replace(disk, &pointer)?;
-    *disk.image.lock().unwrap_or_else(PoisonError::into_inner) = Some(pointer);
+    *disk.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = Some(pointer);
     Ok(())
 }
 
 /// Rewrites both columns from the snapshot and clears the marker. It is safe to repeat while the
 /// marker is set.
-fn replace(disk: &Disk, pointer: &Pointer) -> io::Result<AppliedRow> {
+fn replace(disk: &Disk, pointer: &SnapshotPointer) -> io::Result<AppliedRow> {
     let database = &disk.database;
     let mut batch = WriteBatch::default();
     for column in [STATE, JOURNAL] {
         batch.delete_range_cf(database.column(column)?, &[] as &[u8], AFTER_ALL);
     }
-    let mut reader = Reader::open(&disk.images.join(&pointer.file))?;
+    let mut reader = Reader::open(&disk.snapshot_dir.join(&pointer.file))?;
     while let Some(row) = reader.row()? {
         batch.put_cf(database.column(row.column)?, row.key, row.value);
         if batch.size_in_bytes() > BATCH_BYTES {
@@ -112,18 +112,18 @@ fn replace(disk: &Disk, pointer: &Pointer) -> io::Result<AppliedRow> {
         .unwrap_or_default();
     let applied = reader.applied.installed_over(&before);
     database.put_meta(&mut batch, key::APPLIED, &applied)?;
-    database.put_meta(&mut batch, key::IMAGE, pointer)?;
+    database.put_meta(&mut batch, key::SNAPSHOT, pointer)?;
     database.delete_meta(&mut batch, key::INSTALLING)?;
     // This may overwrite the time of a concurrent append, which is harmless because both are
     // current.
-    let mut newest = disk.appended();
-    newest.note_image(applied.covered.last, disk.clock().now());
-    newest.put(database, &mut batch)?;
+    let mut times = disk.append_times();
+    times.record_snapshot(applied.covered.last, disk.clock().now());
+    times.put(database, &mut batch)?;
     fail_point("image.install.rows");
     database.write(batch)?;
     fail_point("image.install.written");
     database.sync()?;
-    disk.set_appended(newest);
+    disk.set_append_times(times);
     disk.publish(&applied);
     Ok(applied)
 }

@@ -27,34 +27,34 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::build::Builder;
 pub(super) use self::install::{install, resume, state_rows};
-pub(crate) use self::receive::{Chunk, Inbox, ReceiveError};
+pub(crate) use self::receive::{Chunk, ReceiveError, SnapshotReceiver};
 use super::disk::Disk;
-use crate::types::{Covered, ImageMeta};
+use crate::types::{SnapshotMeta, SnapshotMetaRecord};
 
 /// Describes the current snapshot file. It is stored in the `meta` column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Pointer {
+pub(crate) struct SnapshotPointer {
     pub(crate) file: String,
     pub(crate) bytes: u64,
     pub(crate) sha256: [u8; 32],
-    pub(crate) covered: Covered,
+    pub(crate) covered: SnapshotMetaRecord,
 }
 
 /// A snapshot file on the local disk. openraft passes it between the state machine and the network.
 #[derive(Debug, Clone)]
-pub(crate) struct ImageFile {
+pub(crate) struct SnapshotFile {
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
     pub(crate) sha256: [u8; 32],
 }
 
-impl Pointer {
-    pub(super) fn meta(&self) -> io::Result<ImageMeta> {
+impl SnapshotPointer {
+    pub(super) fn meta(&self) -> io::Result<SnapshotMeta> {
         self.covered.clone().try_into()
     }
 
-    pub(super) fn open(&self, dir: &Path) -> ImageFile {
-        ImageFile {
+    pub(super) fn open(&self, dir: &Path) -> SnapshotFile {
+        SnapshotFile {
             path: dir.join(&self.file),
             bytes: self.bytes,
             sha256: self.sha256,
@@ -63,17 +63,17 @@ impl Pointer {
 }
 
 /// Reads the whole file and returns whether its length and checksum match.
-pub(crate) fn verify(image: &ImageFile) -> io::Result<bool> {
-    let (bytes, sha256) = format::digest(&image.path)?;
-    Ok(bytes == image.bytes && sha256 == image.sha256)
+pub(crate) fn verify(snapshot: &SnapshotFile) -> io::Result<bool> {
+    let (bytes, sha256) = format::digest(&snapshot.path)?;
+    Ok(bytes == snapshot.bytes && sha256 == snapshot.sha256)
 }
 
 /// Removes every file except the current snapshot. If that one is missing or corrupt, also deletes
 /// its pointer, so that openraft builds a new snapshot from the intact state.
-pub(super) fn sweep(disk: &Disk) -> io::Result<()> {
-    let mut current = disk.image();
+pub(super) fn clean_up(disk: &Disk) -> io::Result<()> {
+    let mut current = disk.snapshot();
     if let Some(pointer) = &current
-        && !verify(&pointer.open(&disk.images)).unwrap_or(false)
+        && !verify(&pointer.open(&disk.snapshot_dir)).unwrap_or(false)
     {
         tracing::error!(
             file = pointer.file,
@@ -81,17 +81,17 @@ pub(super) fn sweep(disk: &Disk) -> io::Result<()> {
         );
         let mut batch = crate::platform::rocks::WriteBatch::default();
         disk.database
-            .delete_meta(&mut batch, super::columns::key::IMAGE)?;
+            .delete_meta(&mut batch, super::columns::key::SNAPSHOT)?;
         disk.database.write(batch)?;
         disk.database.sync()?;
         *disk
-            .image
+            .snapshot
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner) = None;
         current = None;
     }
     remove_all_but(
-        &disk.images,
+        &disk.snapshot_dir,
         current.as_ref().map(|pointer| pointer.file.as_str()),
     )
 }
@@ -108,8 +108,8 @@ fn remove_all_but(dir: &Path, keep: Option<&str>) -> io::Result<()> {
 
 /// Removes all finished snapshots except `current`, but not files that are being received or built.
 /// A transfer of a removed file fails at its next chunk and restarts with the current snapshot.
-fn remove_older(disk: &Disk, current: &Pointer) -> io::Result<()> {
-    for entry in fs::read_dir(&disk.images)? {
+fn remove_older(disk: &Disk, current: &SnapshotPointer) -> io::Result<()> {
+    for entry in fs::read_dir(&disk.snapshot_dir)? {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
@@ -122,7 +122,7 @@ fn remove_older(disk: &Disk, current: &Pointer) -> io::Result<()> {
 
 /// Returns the file name for a snapshot. Snapshots with the same last log ID have the same
 /// contents.
-fn file_name(covered: &Covered) -> String {
+fn file_name(covered: &SnapshotMetaRecord) -> String {
     match covered.last {
         Some(at) => format!("{:020}-{}.image", at.index, at.term),
         None => "empty.image".to_owned(),

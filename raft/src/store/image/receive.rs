@@ -11,7 +11,7 @@ use aegis_updates_fail_point::fail_point;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::ImageFile;
+use super::SnapshotFile;
 use super::format::is_readable;
 use crate::durable::sync_file;
 use crate::store::disk::Disk;
@@ -28,12 +28,12 @@ pub(crate) struct Chunk {
 /// Receives one snapshot at a time. A chunk of a different snapshot abandons the transfer in
 /// progress.
 #[derive(Clone)]
-pub(crate) struct Inbox {
+pub(crate) struct SnapshotReceiver {
     disk: Arc<Disk>,
-    arriving: Arc<Mutex<Option<Arriving>>>,
+    transfer: Arc<Mutex<Option<Transfer>>>,
 }
 
-struct Arriving {
+struct Transfer {
     sha256: [u8; 32],
     path: PathBuf,
     file: File,
@@ -51,68 +51,72 @@ pub(crate) enum ReceiveError {
     Io(io::Error),
 }
 
-impl Inbox {
+impl SnapshotReceiver {
     pub(in crate::store) fn new(disk: Arc<Disk>) -> Self {
         Self {
             disk,
-            arriving: Arc::default(),
+            transfer: Arc::default(),
         }
     }
 
     /// Appends `chunk` if it starts at the current offset, and returns the number of bytes received
     /// so far. The sender uses an empty chunk to find out where to resume.
-    pub(crate) fn take(&self, chunk: &Chunk) -> io::Result<u64> {
-        let mut slot = self.arriving.lock().unwrap_or_else(PoisonError::into_inner);
-        let begun = slot
+    pub(crate) fn write_chunk(&self, chunk: &Chunk) -> io::Result<u64> {
+        let mut slot = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
+        let existing = slot
             .take()
-            .filter(|arriving| arriving.sha256 == chunk.sha256);
-        let mut arriving = match begun {
-            Some(arriving) => arriving,
+            .filter(|transfer| transfer.sha256 == chunk.sha256);
+        let mut transfer = match existing {
+            Some(transfer) => transfer,
             None => self.begin(chunk.sha256)?,
         };
-        if chunk.offset == arriving.received {
+        if chunk.offset == transfer.received {
             fail_point("image.receive.chunk");
-            arriving.file.write_all(&chunk.bytes)?;
-            arriving.digest.update(&chunk.bytes);
-            arriving.received += chunk.bytes.len() as u64;
+            transfer.file.write_all(&chunk.bytes)?;
+            transfer.digest.update(&chunk.bytes);
+            transfer.received += chunk.bytes.len() as u64;
         }
-        let received = arriving.received;
-        *slot = Some(arriving);
+        let received = transfer.received;
+        *slot = Some(transfer);
         Ok(received)
     }
 
     /// Completes the transfer of the snapshot with this checksum and length. Verifies and syncs the
     /// file.
-    pub(crate) fn finish(&self, sha256: [u8; 32], bytes: u64) -> Result<ImageFile, ReceiveError> {
-        let mut slot = self.arriving.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn finish(
+        &self,
+        sha256: [u8; 32],
+        bytes: u64,
+    ) -> Result<SnapshotFile, ReceiveError> {
+        let mut slot = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
         let complete =
-            slot.take_if(|arriving| arriving.sha256 == sha256 && arriving.received == bytes);
-        let arriving = complete.ok_or(ReceiveError::Incomplete)?;
-        let found: [u8; 32] = arriving.digest.finalize().into();
-        if found != sha256 || !is_readable(&arriving.path).map_err(ReceiveError::Io)? {
-            fs::remove_file(&arriving.path).map_err(ReceiveError::Io)?;
+            slot.take_if(|transfer| transfer.sha256 == sha256 && transfer.received == bytes);
+        let transfer = complete.ok_or(ReceiveError::Incomplete)?;
+        let found: [u8; 32] = transfer.digest.finalize().into();
+        if found != sha256 || !is_readable(&transfer.path).map_err(ReceiveError::Io)? {
+            fs::remove_file(&transfer.path).map_err(ReceiveError::Io)?;
             return Err(ReceiveError::Damaged);
         }
         fail_point("image.receive.whole");
-        sync_file(&arriving.file).map_err(ReceiveError::Io)?;
+        sync_file(&transfer.file).map_err(ReceiveError::Io)?;
         fail_point("image.receive.synced");
-        Ok(ImageFile {
-            path: arriving.path,
+        Ok(SnapshotFile {
+            path: transfer.path,
             bytes,
             sha256,
         })
     }
 
-    fn begin(&self, sha256: [u8; 32]) -> io::Result<Arriving> {
+    fn begin(&self, sha256: [u8; 32]) -> io::Result<Transfer> {
         let name: String = sha256
             .iter()
             .take(8)
             .map(|byte| format!("{byte:02x}"))
             .collect();
-        let path = self.disk.images.join(format!("{name}.arriving"));
+        let path = self.disk.snapshot_dir.join(format!("{name}.arriving"));
         fail_point("image.receive.begin");
         let file = File::create(&path)?;
-        Ok(Arriving {
+        Ok(Transfer {
             sha256,
             path,
             file,

@@ -4,14 +4,14 @@
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
-use super::{Chunk, Inbox, ReceiveError};
+use super::{Chunk, ReceiveError, SnapshotReceiver};
 use crate::fatal::Fatal;
 use crate::store::{Identity, Presence, Store};
 
 /// The file must be rejected before the installation marker is written. Otherwise the member would
 /// fail while resuming the installation at every start.
 #[test]
-fn bytes_that_are_no_image_are_refused_before_anything_is_touched() {
+fn malformed_snapshot_is_rejected_before_installation() {
     let dir = TempDir::new().unwrap();
     let identity = Identity {
         cluster: "paper".to_owned(),
@@ -20,7 +20,7 @@ fn bytes_that_are_no_image_are_refused_before_anything_is_touched() {
     };
     let fatal = Fatal::new(|reason| panic!("{reason}"));
     let store = Store::open(dir.path(), identity, Presence::MayBeNew, fatal).unwrap();
-    let inbox = Inbox::new(store.disk.clone());
+    let inbox = SnapshotReceiver::new(store.disk.clone());
     let valid = {
         let path = dir.path().join("made");
         super::rows::write(&path, &[]).unwrap();
@@ -43,13 +43,13 @@ fn bytes_that_are_no_image_are_refused_before_anything_is_touched() {
     assert!(send(&inbox, &valid).is_ok());
 }
 
-fn send(inbox: &Inbox, bytes: &[u8]) -> Result<(), ReceiveError> {
+fn send(inbox: &SnapshotReceiver, bytes: &[u8]) -> Result<(), ReceiveError> {
     let sha256 = Sha256::digest(bytes).into();
     let chunk = Chunk {
         sha256,
         offset: 0,
         bytes: bytes.to_vec(),
     };
-    inbox.take(&chunk).map_err(ReceiveError::Io)?;
+    inbox.write_chunk(&chunk).map_err(ReceiveError::Io)?;
     inbox.finish(sha256, bytes.len() as u64).map(|_| ())
 }

@@ -9,7 +9,7 @@ use openraft::RaftSnapshotBuilder;
 use openraft::storage::RaftStateMachine;
 use tempfile::TempDir;
 
-use super::{Chunk, ImageFile, Pointer, ReceiveError, file_name, format};
+use super::{Chunk, ReceiveError, SnapshotFile, SnapshotPointer, file_name, format};
 use crate::application::{
     Application, Applied, Column, EntryContext, Payload, RestoreError, Row, StoredRow,
 };
@@ -18,7 +18,7 @@ use crate::platform::rocks::WriteBatch;
 use crate::store::columns::{AFTER_ALL, JOURNAL, STATE, key};
 use crate::store::state::AppliedRow;
 use crate::store::{Identity, Presence, StateMachine, Store};
-use crate::types::{Elected, Entry, EntryPayload, LogId};
+use crate::types::{CommittedLeaderId, Entry, EntryPayload, LogId};
 
 /// `Mirror::restore` fails if a row has this key.
 const REFUSED: &[u8] = b"row 666";
@@ -44,7 +44,8 @@ impl Application for Mirror {
         Applied {
             reply: Vec::new(),
             rows: vec![row(Column::Application, payload.to_vec()), journal],
-            journal_from: (payload == PRUNING).then(|| (entry.index - 2).to_be_bytes().to_vec()),
+            journal_prune_before: (payload == PRUNING)
+                .then(|| (entry.index - 2).to_be_bytes().to_vec()),
             journal_truncate: None,
         }
     }
@@ -59,18 +60,18 @@ impl Application for Mirror {
     }
 }
 
-pub(super) struct Made {
+pub(super) struct Fixture {
     pub(super) dir: TempDir,
     pub(super) store: Store,
     state: StateMachine,
     mirror: Mirror,
-    told: Arc<Mutex<Vec<String>>>,
+    fatal_reasons: Arc<Mutex<Vec<String>>>,
 }
 
-pub(super) fn open(dir: TempDir) -> Made {
-    let told: Arc<Mutex<Vec<String>>> = Arc::default();
-    let noted = told.clone();
-    let fatal = Fatal::new(move |reason| noted.lock().unwrap().push(reason.to_owned()));
+pub(super) fn open(dir: TempDir) -> Fixture {
+    let fatal_reasons: Arc<Mutex<Vec<String>>> = Arc::default();
+    let recorded = fatal_reasons.clone();
+    let fatal = Fatal::new(move |reason| recorded.lock().unwrap().push(reason.to_owned()));
     let identity = Identity {
         cluster: "paper".to_owned(),
         member: 1,
@@ -79,37 +80,38 @@ pub(super) fn open(dir: TempDir) -> Made {
     let store = Store::open(dir.path(), identity, Presence::MayBeNew, fatal).unwrap();
     let mirror = Mirror::default();
     let state = store.state_machine(mirror.clone()).unwrap();
-    Made {
+    Fixture {
         dir,
         store,
         state,
         mirror,
-        told,
+        fatal_reasons,
     }
 }
 
-fn reopen(made: Made) -> Made {
-    let Made {
+fn reopen(fixture: Fixture) -> Fixture {
+    let Fixture {
         dir, store, state, ..
-    } = made;
+    } = fixture;
     drop(state);
     drop(store);
     open(dir)
 }
 
-pub(super) async fn filled(entries: std::ops::Range<u64>) -> Made {
-    let mut made = open(TempDir::new().unwrap());
+pub(super) async fn filled(entries: std::ops::Range<u64>) -> Fixture {
+    let mut fixture = open(TempDir::new().unwrap());
     let entries = entries.map(|index| {
-        let log_id = LogId::new(Elected { term: 1, node: 1 }, index);
+        let log_id = LogId::new(CommittedLeaderId { term: 1, node: 1 }, index);
         let payload = EntryPayload::Normal(Payload::new(format!("row {index}").into_bytes()));
         Ok((Entry { log_id, payload }, None))
     });
-    made.state.apply(stream::iter(entries)).await.unwrap();
-    made
+    fixture.state.apply(stream::iter(entries)).await.unwrap();
+    fixture
 }
 
-pub(super) async fn image(made: &mut Made) -> ImageFile {
-    made.state
+pub(super) async fn snapshot(fixture: &mut Fixture) -> SnapshotFile {
+    fixture
+        .state
         .get_snapshot_builder()
         .await
         .build_snapshot()
@@ -119,18 +121,18 @@ pub(super) async fn image(made: &mut Made) -> ImageFile {
 }
 
 /// Copies a snapshot into the receiver's directory, as if it had been transferred.
-fn arrived(image: &ImageFile, receiver: &Made) -> ImageFile {
+fn copy_to_receiver(snapshot: &SnapshotFile, receiver: &Fixture) -> SnapshotFile {
     let path = receiver.dir.path().join("images/it.arriving");
-    fs::copy(&image.path, &path).unwrap();
-    ImageFile {
+    fs::copy(&snapshot.path, &path).unwrap();
+    SnapshotFile {
         path,
-        ..image.clone()
+        ..snapshot.clone()
     }
 }
 
-pub(super) fn columns(made: &Made) -> Vec<Rows> {
+pub(super) fn columns(fixture: &Fixture) -> Vec<Rows> {
     let rows = |column| {
-        let rows = made.store.disk.database.all_rows(column).unwrap();
+        let rows = fixture.store.disk.database.all_rows(column).unwrap();
         rows.map(|row| {
             row.map(|(key, value)| (key.into_vec(), value.into_vec()))
                 .unwrap()
@@ -140,8 +142,9 @@ pub(super) fn columns(made: &Made) -> Vec<Rows> {
     vec![rows(STATE), rows(JOURNAL)]
 }
 
-fn applied(made: &Made) -> AppliedRow {
-    made.store
+fn applied(fixture: &Fixture) -> AppliedRow {
+    fixture
+        .store
         .disk
         .database
         .meta(key::APPLIED)
@@ -150,12 +153,12 @@ fn applied(made: &Made) -> AppliedRow {
 }
 
 #[tokio::test]
-async fn an_installed_image_replaces_everything() {
+async fn install_replaces_state_and_journal() {
     let mut sender = filled(0..500).await;
     let mut receiver = filled(1_000..1_010).await;
-    let sent = image(&mut sender).await;
-    let meta = sender.store.disk.image().unwrap().meta().unwrap();
-    let file = arrived(&sent, &receiver);
+    let sent = snapshot(&mut sender).await;
+    let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
+    let file = copy_to_receiver(&sent, &receiver);
     receiver.state.install_snapshot(&meta, file).await.unwrap();
     assert_eq!(columns(&receiver), columns(&sender));
     assert_eq!(applied(&receiver).covered, applied(&sender).covered);
@@ -163,7 +166,7 @@ async fn an_installed_image_replaces_everything() {
 
     let receiver = reopen(receiver);
     assert_eq!(*receiver.mirror.0.lock().unwrap(), columns(&sender)[0]);
-    assert_eq!(receiver.store.disk.image().unwrap().sha256, sent.sha256);
+    assert_eq!(receiver.store.disk.snapshot().unwrap().sha256, sent.sha256);
     let newest = receiver.store.disk.idle_since();
     assert_eq!(
         newest.unwrap().index,
@@ -173,12 +176,12 @@ async fn an_installed_image_replaces_everything() {
 }
 
 #[tokio::test]
-async fn an_installation_cut_short_is_ended_at_the_next_open() {
+async fn interrupted_install_resumes_on_open() {
     let mut sender = filled(0..500).await;
     let receiver = filled(1_000..1_010).await;
-    let sent = image(&mut sender).await;
-    let covered = sender.store.disk.image().unwrap().covered;
-    let pointer = Pointer {
+    let sent = snapshot(&mut sender).await;
+    let covered = sender.store.disk.snapshot().unwrap().covered;
+    let pointer = SnapshotPointer {
         file: file_name(&covered),
         bytes: sent.bytes,
         sha256: sent.sha256,
@@ -210,38 +213,38 @@ async fn an_installation_cut_short_is_ended_at_the_next_open() {
             .store
             .disk
             .database
-            .meta::<Pointer>(key::INSTALLING)
+            .meta::<SnapshotPointer>(key::INSTALLING)
             .unwrap(),
         None
     );
 }
 
 #[tokio::test]
-async fn a_damaged_image_is_not_installed_and_stops_the_member() {
+async fn corrupt_snapshot_is_fatal_and_not_installed() {
     let mut sender = filled(0..50).await;
     let mut receiver = filled(1_000..1_010).await;
     let before = columns(&receiver);
-    let sent = image(&mut sender).await;
-    let meta = sender.store.disk.image().unwrap().meta().unwrap();
-    let file = arrived(&sent, &receiver);
+    let sent = snapshot(&mut sender).await;
+    let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
+    let file = copy_to_receiver(&sent, &receiver);
     let mut bytes = fs::read(&file.path).unwrap();
     bytes[200] ^= 1;
     fs::write(&file.path, bytes).unwrap();
     assert!(receiver.state.install_snapshot(&meta, file).await.is_err());
-    assert_eq!(receiver.told.lock().unwrap().len(), 1);
+    assert_eq!(receiver.fatal_reasons.lock().unwrap().len(), 1);
     assert_eq!(columns(&reopen(receiver)), before);
 }
 
 #[tokio::test]
-async fn an_image_that_the_application_refuses_leaves_the_state_as_it_was() {
+async fn snapshot_rejected_by_the_application_changes_nothing() {
     let mut sender = filled(600..700).await;
     let mut receiver = reopen(filled(1_000..1_010).await);
     let (before, was_applied) = (columns(&receiver), applied(&receiver));
-    let sent = image(&mut sender).await;
-    let meta = sender.store.disk.image().unwrap().meta().unwrap();
-    let file = arrived(&sent, &receiver);
+    let sent = snapshot(&mut sender).await;
+    let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
+    let file = copy_to_receiver(&sent, &receiver);
     assert!(receiver.state.install_snapshot(&meta, file).await.is_err());
-    assert_eq!(receiver.told.lock().unwrap().len(), 1);
+    assert_eq!(receiver.fatal_reasons.lock().unwrap().len(), 1);
     assert_eq!(*receiver.mirror.0.lock().unwrap(), before[0]);
     let receiver = reopen(receiver);
     assert_eq!(columns(&receiver), before);
@@ -250,16 +253,16 @@ async fn an_image_that_the_application_refuses_leaves_the_state_as_it_was() {
 }
 
 #[tokio::test]
-async fn pieces_may_repeat_and_stop_and_go_on() {
+async fn transfer_tolerates_repeated_and_out_of_order_chunks() {
     let mut sender = filled(0..300).await;
     let receiver = open(TempDir::new().unwrap());
-    let sent = image(&mut sender).await;
+    let sent = snapshot(&mut sender).await;
     let whole = fs::read(&sent.path).unwrap();
     let inbox = receiver.store.inbox();
     let send = |offset: usize, length: usize| {
         let bytes = whole[offset..offset + length].to_vec();
         inbox
-            .take(&Chunk {
+            .write_chunk(&Chunk {
                 sha256: sent.sha256,
                 offset: offset as u64,
                 bytes,
@@ -291,7 +294,7 @@ async fn pieces_may_repeat_and_stop_and_go_on() {
     let other = [7; 32];
     let bytes = damaged.len() as u64;
     inbox
-        .take(&Chunk {
+        .write_chunk(&Chunk {
             sha256: other,
             offset: 0,
             bytes: damaged,
@@ -308,19 +311,19 @@ async fn pieces_may_repeat_and_stop_and_go_on() {
 }
 
 #[tokio::test]
-async fn a_newer_image_is_not_given_up_for_an_older_one_that_was_still_being_built() {
+async fn older_build_does_not_replace_an_installed_snapshot() {
     let mut sender = filled(0..500).await;
     let mut receiver = filled(0..10).await;
-    let sent = image(&mut sender).await;
-    let meta = sender.store.disk.image().unwrap().meta().unwrap();
+    let sent = snapshot(&mut sender).await;
+    let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
     let mut building = receiver.state.get_snapshot_builder().await;
-    let file = arrived(&sent, &receiver);
+    let file = copy_to_receiver(&sent, &receiver);
     receiver.state.install_snapshot(&meta, file).await.unwrap();
     assert_eq!(building.build_snapshot().await.unwrap().meta, meta);
     let current = receiver
         .store
         .disk
-        .image
+        .snapshot
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .clone();
@@ -328,13 +331,13 @@ async fn a_newer_image_is_not_given_up_for_an_older_one_that_was_still_being_bui
 }
 
 #[tokio::test]
-async fn what_was_pruned_of_the_journal_is_gone_and_nothing_else() {
-    let mut made = filled(1..10).await;
-    let log_id = LogId::new(Elected { term: 1, node: 1 }, 10);
+async fn pruning_deletes_only_older_journal_rows() {
+    let mut fixture = filled(1..10).await;
+    let log_id = LogId::new(CommittedLeaderId { term: 1, node: 1 }, 10);
     let payload = EntryPayload::Normal(Payload::new(PRUNING.to_vec()));
     let entries = stream::iter([Ok((Entry { log_id, payload }, None))]);
-    made.state.apply(entries).await.unwrap();
-    let [state, journal] = &columns(&reopen(made))[..] else {
+    fixture.state.apply(entries).await.unwrap();
+    let [state, journal] = &columns(&reopen(fixture))[..] else {
         panic!("two columns");
     };
     let kept: Vec<u64> = journal

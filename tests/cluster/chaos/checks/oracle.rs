@@ -4,20 +4,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Written {
+pub enum WriteOutcome {
     Acknowledged,
     Never,
     Unknown,
 }
 
 /// Checks each write against `present`, the token names in one member's final state.
-pub fn judge(written: &BTreeMap<String, Written>, there: &BTreeSet<String>) -> Result<(), String> {
-    for (name, answer) in written {
-        match (answer, there.contains(name)) {
-            (Written::Acknowledged, false) => {
+pub fn check(
+    written: &BTreeMap<String, WriteOutcome>,
+    present: &BTreeSet<String>,
+) -> Result<(), String> {
+    for (name, outcome) in written {
+        match (outcome, present.contains(name)) {
+            (WriteOutcome::Acknowledged, false) => {
                 return Err(format!("{name} was acknowledged and is lost"));
             }
-            (Written::Never, true) => {
+            (WriteOutcome::Never, true) => {
                 return Err(format!(
                     "{name} was reported as not written, but is present"
                 ));
@@ -29,15 +32,18 @@ pub fn judge(written: &BTreeMap<String, Written>, there: &BTreeSet<String>) -> R
 }
 
 #[test]
-fn a_lost_write_and_a_denied_one_are_caught() {
-    let written = |answer| BTreeMap::from([("a".to_owned(), answer)]);
-    let there = BTreeSet::from(["a".to_owned()]);
+fn detects_lost_and_phantom_writes() {
+    let written = |outcome| BTreeMap::from([("a".to_owned(), outcome)]);
+    let present = BTreeSet::from(["a".to_owned()]);
     let nothing = BTreeSet::new();
-    assert!(judge(&written(Written::Acknowledged), &nothing).is_err());
-    assert!(judge(&written(Written::Never), &there).is_err());
-    assert_eq!(judge(&written(Written::Acknowledged), &there), Ok(()));
-    assert_eq!(judge(&written(Written::Never), &nothing), Ok(()));
-    for there in [&there, &nothing] {
-        assert_eq!(judge(&written(Written::Unknown), there), Ok(()));
+    assert!(check(&written(WriteOutcome::Acknowledged), &nothing).is_err());
+    assert!(check(&written(WriteOutcome::Never), &present).is_err());
+    assert_eq!(
+        check(&written(WriteOutcome::Acknowledged), &present),
+        Ok(())
+    );
+    assert_eq!(check(&written(WriteOutcome::Never), &nothing), Ok(()));
+    for present in [&present, &nothing] {
+        assert_eq!(check(&written(WriteOutcome::Unknown), present), Ok(()));
     }
 }

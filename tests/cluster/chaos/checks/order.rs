@@ -3,22 +3,22 @@
 
 /// A completed request, with its start and end times and the log index that its response reflects.
 #[derive(Debug, Clone)]
-pub struct Placed {
+pub struct IndexedRequest {
     pub what: String,
     pub began_ns: u64,
     pub ended_ns: u64,
     pub index: u64,
     /// Whether the request is a write. Two writes never share an index.
-    pub writes: bool,
+    pub is_write: bool,
 }
 
-pub fn judge(requests: &[Placed]) -> Result<(), String> {
-    let mut by_begin: Vec<&Placed> = requests.iter().collect();
+pub fn check(requests: &[IndexedRequest]) -> Result<(), String> {
+    let mut by_begin: Vec<&IndexedRequest> = requests.iter().collect();
     by_begin.sort_by_key(|one| one.began_ns);
     let mut by_end = by_begin.clone();
     by_end.sort_by_key(|one| one.ended_ns);
     let mut ended = by_end.into_iter().peekable();
-    let mut newest: Option<&Placed> = None;
+    let mut newest: Option<&IndexedRequest> = None;
     for one in by_begin {
         while let Some(before) = ended.next_if(|before| before.ended_ns < one.began_ns) {
             if newest.is_none_or(|newest| newest.index < before.index) {
@@ -26,7 +26,7 @@ pub fn judge(requests: &[Placed]) -> Result<(), String> {
             }
         }
         let Some(before) = newest else { continue };
-        if one.index < before.index || (one.writes && one.index == before.index) {
+        if one.index < before.index || (one.is_write && one.index == before.index) {
             return Err(format!(
                 "{} has index {}, but {} finished before it started, with index {}",
                 one.what, one.index, before.what, before.index
@@ -37,21 +37,21 @@ pub fn judge(requests: &[Placed]) -> Result<(), String> {
 }
 
 #[test]
-fn a_read_of_the_past_is_caught() {
-    let request = |what: &str, began_ns, ended_ns, index, writes| Placed {
+fn detects_stale_read() {
+    let request = |what: &str, began_ns, ended_ns, index, is_write| IndexedRequest {
         what: what.to_owned(),
         began_ns,
         ended_ns,
         index,
-        writes,
+        is_write,
     };
     let write = request("write", 0, 10, 7, true);
     let during = request("read", 5, 12, 6, false);
     let after = request("read", 11, 12, 6, false);
     let same = request("read", 11, 12, 7, false);
-    assert_eq!(judge(&[write.clone(), during]), Ok(()));
-    assert_eq!(judge(&[write.clone(), same]), Ok(()));
-    assert!(judge(&[after, write.clone()]).is_err());
+    assert_eq!(check(&[write.clone(), during]), Ok(()));
+    assert_eq!(check(&[write.clone(), same]), Ok(()));
+    assert!(check(&[after, write.clone()]).is_err());
     let second = request("write", 11, 12, 7, true);
-    assert!(judge(&[write, second]).is_err());
+    assert!(check(&[write, second]).is_err());
 }

@@ -8,40 +8,40 @@ use aegis_updates_testbed::rules::i22;
 const SLACK_MS: u64 = 2_000;
 /// How long a gap is remembered. A quorum loss is recorded by later entries, after an election or
 /// two.
-pub const LATELY_MS: u64 = 30_000;
+pub const RETENTION_MS: u64 = 30_000;
 
 /// Recent gaps between commits, each with its length and end time.
 #[derive(Debug, Default)]
-pub struct Silences {
+pub struct CommitGaps {
     newest_ms: Option<u64>,
-    lately: Vec<(u64, u64)>,
+    recent: Vec<(u64, u64)>,
 }
 
-impl Silences {
-    pub fn commits(&mut self, now_ms: u64) {
+impl CommitGaps {
+    pub fn record_commit(&mut self, now_ms: u64) {
         if let Some(newest_ms) = self.newest_ms.replace(now_ms) {
-            self.lately.push((now_ms - newest_ms, now_ms));
+            self.recent.push((now_ms - newest_ms, now_ms));
         }
-        self.lately
-            .retain(|(_, end_ms)| now_ms - end_ms <= LATELY_MS);
+        self.recent
+            .retain(|(_, end_ms)| now_ms - end_ms <= RETENTION_MS);
     }
 
-    pub fn called_lost(&self, grace_ms: u64) -> Result<(), String> {
-        let longest = self.lately.iter().map(|(gap_ms, _)| *gap_ms).max();
-        i22::called_lost(longest.unwrap_or_default(), SLACK_MS, grace_ms)
+    pub fn check_quorum_loss(&self, grace_ms: u64) -> Result<(), String> {
+        let longest = self.recent.iter().map(|(gap_ms, _)| *gap_ms).max();
+        i22::check_quorum_loss(longest.unwrap_or_default(), SLACK_MS, grace_ms)
     }
 }
 
 #[test]
-fn a_quorum_called_lost_for_nothing_is_caught() {
-    let mut silences = Silences::default();
+fn detects_quorum_loss_without_outage() {
+    let mut gaps = CommitGaps::default();
     for now_ms in [0, 1_000, 2_500] {
-        silences.commits(now_ms);
+        gaps.record_commit(now_ms);
     }
-    assert!(silences.called_lost(5_000).is_err());
-    silences.commits(7_500);
-    assert_eq!(silences.called_lost(5_000), Ok(()));
-    silences.commits(38_000);
-    silences.commits(39_000);
-    assert_eq!(silences.called_lost(30_000), Ok(()));
+    assert!(gaps.check_quorum_loss(5_000).is_err());
+    gaps.record_commit(7_500);
+    assert_eq!(gaps.check_quorum_loss(5_000), Ok(()));
+    gaps.record_commit(38_000);
+    gaps.record_commit(39_000);
+    assert_eq!(gaps.check_quorum_loss(30_000), Ok(()));
 }

@@ -10,16 +10,16 @@ use std::collections::BTreeSet;
 use aegis_updates_core::plans::plan::EDGES;
 
 /// A plan's revision and status as a client sees them, or `None` before it is created.
-pub type Seen = Option<(u64, &'static str)>;
+pub type ObservedPlan = Option<(u64, &'static str)>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Did {
-    Read(Seen),
+pub enum OpKind {
+    Read(ObservedPlan),
     /// The plan was created, in this status.
     Created(&'static str),
     /// An operator's command that raised the plan to `revision` or left it there. `None` means that
     /// the outcome is unknown, so the command may never have been applied.
-    Steered {
+    Controlled {
         event: &'static str,
         revision: Option<u64>,
     },
@@ -34,14 +34,14 @@ pub struct Op {
     pub began_ns: u64,
     /// `u64::MAX` for a write with an unknown outcome, which may take effect at any later time.
     pub ended_ns: u64,
-    pub did: Did,
+    pub kind: OpKind,
 }
 
 impl Op {
-    const fn may_be_left_out(&self) -> bool {
+    const fn is_optional(&self) -> bool {
         matches!(
-            self.did,
-            Did::Steered { revision: None, .. } | Did::Executed { known: false }
+            self.kind,
+            OpKind::Controlled { revision: None, .. } | OpKind::Executed { known: false }
         )
     }
 }
@@ -53,26 +53,26 @@ struct Model {
     statuses: BTreeSet<&'static str>,
 }
 
-type Place = Option<Model>;
+type ModelState = Option<Model>;
 
 /// Events that only operators cause.
-const OPERATORS: [&str; 2] = ["execute", "resume"];
+const OPERATOR_EVENTS: [&str; 2] = ["execute", "resume"];
 
 /// The search gives up and passes after this many configurations. A real violation is found much
 /// earlier.
 const VISITED_MAX: usize = 300_000;
-const TOLD_MAX: usize = 30;
+const REPORTED_OPS_MAX: usize = 30;
 
 /// Searches for a sequential order of one plan's operations that explains every response.
-pub fn judge(ops: &[Op]) -> Result<(), String> {
+pub fn check(ops: &[Op]) -> Result<(), String> {
     let mut ops = ops.to_vec();
     // The search tries the operation that ended first, and writes with unknown outcomes last.
     ops.sort_by_key(|op| std::cmp::Reverse(op.ended_ns));
     let mut seen = BTreeSet::new();
-    let mut left: Vec<(BTreeSet<usize>, Place)> = vec![(BTreeSet::new(), None)];
+    let mut left: Vec<(BTreeSet<usize>, ModelState)> = vec![(BTreeSet::new(), None)];
     let mut furthest = 0;
-    while let Some((done, place)) = left.pop() {
-        let required = |at: &usize| !done.contains(at) && !ops[*at].may_be_left_out();
+    while let Some((done, state)) = left.pop() {
+        let required = |at: &usize| !done.contains(at) && !ops[*at].is_optional();
         let Some(end) = (0..ops.len())
             .filter(required)
             .map(|at| ops[at].ended_ns)
@@ -90,34 +90,34 @@ pub fn judge(ops: &[Op]) -> Result<(), String> {
         }
         let next = (0..ops.len()).filter(|at| !done.contains(at) && ops[*at].began_ns <= end);
         for at in next {
-            for place in after(&place, &ops[at].did) {
+            for state in next_states(&state, &ops[at].kind) {
                 let mut done = done.clone();
                 done.insert(at);
-                if seen.insert((done.clone(), place.clone())) {
-                    left.push((done, place));
+                if seen.insert((done.clone(), state.clone())) {
+                    left.push((done, state));
                 }
             }
         }
     }
     // Report a readable number of operations around the failure, ordered by end time.
-    let told = ops
+    let reported = ops
         .iter()
         .rev()
         .skip(furthest.saturating_sub(10))
-        .take(TOLD_MAX);
-    let told: Vec<String> = told.map(|op| format!("{op:?}")).collect();
+        .take(REPORTED_OPS_MAX);
+    let reported: Vec<String> = reported.map(|op| format!("{op:?}")).collect();
     Err(format!(
         "no order explains it; {furthest} of {} were placed:\n{}",
         ops.len(),
-        told.join("\n")
+        reported.join("\n")
     ))
 }
 
 /// Returns the states that the plan can be in after an operation, or none if the operation is
 /// impossible here.
-fn after(place: &Place, did: &Did) -> Vec<Place> {
-    match did {
-        Did::Read(seen) => match (place, seen) {
+fn next_states(state: &ModelState, kind: &OpKind) -> Vec<ModelState> {
+    match kind {
+        OpKind::Read(seen) => match (state, seen) {
             (None, None) => vec![None],
             // The plan was created by a write whose response was lost, or by the rollback of
             // another plan.
@@ -129,44 +129,44 @@ fn after(place: &Place, did: &Did) -> Vec<Place> {
             }
             _ => Vec::new(),
         },
-        Did::Created(status) => match place {
+        OpKind::Created(status) => match state {
             None => vec![model(1, [*status])],
             Some(_) => Vec::new(),
         },
-        Did::Executed { .. } => match place {
+        OpKind::Executed { .. } => match state {
             Some(known) if known.statuses.contains("Pending") => {
                 vec![model(known.revision, ["InProgress"])]
             }
             Some(known) => vec![Some(known.clone())],
             None => Vec::new(),
         },
-        Did::Steered { event, revision } => steered(place, event, *revision),
+        OpKind::Controlled { event, revision } => controlled(state, event, *revision),
     }
 }
 
-fn steered(place: &Place, event: &str, revision: Option<u64>) -> Vec<Place> {
-    let Some(known) = place else {
+fn controlled(state: &ModelState, event: &str, revision: Option<u64>) -> Vec<ModelState> {
+    let Some(known) = state else {
         return Vec::new();
     };
-    let mut places = Vec::new();
+    let mut states = Vec::new();
     let unchanged = revision.is_none_or(|revision| revision == known.revision);
     if unchanged && revision.is_some() {
-        places.push(place.clone());
+        states.push(state.clone());
     }
     if revision.is_none_or(|revision| revision == known.revision + 1) {
         let to: BTreeSet<&'static str> = known
             .statuses
             .iter()
-            .flat_map(|status| turned(status, event))
+            .flat_map(|status| next_statuses(status, event))
             .collect();
         if !to.is_empty() {
-            places.push(model(known.revision + 1, to));
+            states.push(model(known.revision + 1, to));
         }
     }
-    places
+    states
 }
 
-fn turned(status: &'static str, event: &str) -> Vec<&'static str> {
+fn next_statuses(status: &'static str, event: &str) -> Vec<&'static str> {
     match (event, status) {
         ("pause", "InProgress" | "RollingBack") => vec!["Paused"],
         ("resume", "Paused") => vec!["InProgress", "RollingBack"],
@@ -180,12 +180,12 @@ fn turned(status: &'static str, event: &str) -> Vec<&'static str> {
 
 /// Builds a model with the statuses in `from` and every status reachable from them without an
 /// operator.
-fn model(revision: u64, from: impl IntoIterator<Item = &'static str>) -> Place {
+fn model(revision: u64, from: impl IntoIterator<Item = &'static str>) -> ModelState {
     let mut statuses: BTreeSet<&'static str> = from.into_iter().collect();
     loop {
         let more: Vec<&'static str> = EDGES
             .iter()
-            .filter(|(from, event, _)| statuses.contains(from) && !OPERATORS.contains(event))
+            .filter(|(from, event, _)| statuses.contains(from) && !OPERATOR_EVENTS.contains(event))
             .map(|(_, _, to)| *to)
             .filter(|to| !statuses.contains(to))
             .collect();
@@ -200,73 +200,73 @@ fn model(revision: u64, from: impl IntoIterator<Item = &'static str>) -> Place {
 mod tests {
     use super::*;
 
-    fn op(began_ns: u64, ended_ns: u64, did: Did) -> Op {
+    fn op(began_ns: u64, ended_ns: u64, kind: OpKind) -> Op {
         Op {
             began_ns,
             ended_ns,
-            did,
+            kind,
         }
     }
 
-    fn read(began_ns: u64, ended_ns: u64, seen: Seen) -> Op {
-        op(began_ns, ended_ns, Did::Read(seen))
+    fn read(began_ns: u64, ended_ns: u64, seen: ObservedPlan) -> Op {
+        op(began_ns, ended_ns, OpKind::Read(seen))
     }
 
-    fn steered(began_ns: u64, ended_ns: u64, event: &'static str, revision: Option<u64>) -> Op {
-        op(began_ns, ended_ns, Did::Steered { event, revision })
+    fn controlled(began_ns: u64, ended_ns: u64, event: &'static str, revision: Option<u64>) -> Op {
+        op(began_ns, ended_ns, OpKind::Controlled { event, revision })
     }
 
-    fn a_plan() -> Vec<Op> {
+    fn paused_plan_history() -> Vec<Op> {
         vec![
-            op(0, 10, Did::Created("Pending")),
-            op(20, 30, Did::Executed { known: true }),
-            steered(40, 50, "pause", Some(2)),
+            op(0, 10, OpKind::Created("Pending")),
+            op(20, 30, OpKind::Executed { known: true }),
+            controlled(40, 50, "pause", Some(2)),
         ]
     }
 
     #[test]
-    fn a_plain_history_is_taken() {
-        let mut ops = a_plan();
+    fn accepts_linearizable_history() {
+        let mut ops = paused_plan_history();
         ops.push(read(5, 45, Some((2, "Paused"))));
         ops.push(read(41, 60, Some((1, "InProgress"))));
         ops.push(read(60, 70, Some((2, "Paused"))));
-        ops.push(steered(80, 90, "resume", Some(3)));
+        ops.push(controlled(80, 90, "resume", Some(3)));
         ops.push(read(95, 99, Some((3, "Completed"))));
-        assert_eq!(judge(&ops), Ok(()));
+        assert_eq!(check(&ops), Ok(()));
     }
 
     #[test]
-    fn a_pause_that_is_not_seen_afterwards_is_caught() {
-        let mut ops = a_plan();
+    fn detects_lost_pause() {
+        let mut ops = paused_plan_history();
         ops.push(read(60, 70, Some((1, "InProgress"))));
-        assert!(judge(&ops).is_err());
+        assert!(check(&ops).is_err());
     }
 
     #[test]
-    fn a_status_that_goes_back_is_caught() {
-        let mut ops = a_plan();
+    fn detects_status_regression() {
+        let mut ops = paused_plan_history();
         ops.push(read(51, 52, Some((2, "Failed"))));
         ops.push(read(53, 54, Some((2, "Paused"))));
-        assert!(judge(&ops).is_err());
+        assert!(check(&ops).is_err());
     }
 
     #[test]
-    fn an_unknown_write_may_come_late_or_never_but_only_once() {
-        let unknown = steered(60, u64::MAX, "resume", None);
-        let mut ops = a_plan();
+    fn unknown_write_applies_at_most_once() {
+        let unknown = controlled(60, u64::MAX, "resume", None);
+        let mut ops = paused_plan_history();
         ops.push(unknown);
-        assert_eq!(judge(&ops), Ok(()));
+        assert_eq!(check(&ops), Ok(()));
         ops.push(read(70, 71, Some((2, "Paused"))));
         ops.push(read(72, 73, Some((3, "InProgress"))));
-        assert_eq!(judge(&ops), Ok(()));
+        assert_eq!(check(&ops), Ok(()));
         ops.push(read(74, 75, Some((4, "InProgress"))));
-        assert!(judge(&ops).is_err());
+        assert!(check(&ops).is_err());
     }
 
     #[test]
-    fn a_plan_seen_and_then_missing_is_caught() {
-        let mut ops = a_plan();
+    fn detects_vanished_plan() {
+        let mut ops = paused_plan_history();
         ops.push(read(60, 70, None));
-        assert!(judge(&ops).is_err());
+        assert!(check(&ops).is_err());
     }
 }

@@ -11,12 +11,12 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// A supervisor may start another database between a scan and its own death, so several rounds may
 /// be needed.
-const LAPS_MAX: u32 = 100;
+const ROUNDS_MAX: u32 = 100;
 
 /// Sends SIGKILL to every process that uses `root`, and repeats until `/proc` lists none.
-pub fn end_all_below(root: &Path) {
-    for _ in 0..LAPS_MAX {
-        let found = processes_below(root);
+pub fn kill_processes_under(root: &Path) {
+    for _ in 0..ROUNDS_MAX {
+        let found = processes_under(root);
         if found.is_empty() {
             return;
         }
@@ -31,19 +31,19 @@ pub fn end_all_below(root: &Path) {
 }
 
 /// Returns the live processes that use `root`, except the current one.
-pub fn processes_below(root: &Path) -> Vec<u32> {
+pub fn processes_under(root: &Path) -> Vec<u32> {
     let Ok(entries) = fs::read_dir("/proc") else {
         return Vec::new();
     };
     let pids = entries
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(|pid| *pid != std::process::id() && is_below(*pid, root))
+    pids.filter(|pid| *pid != std::process::id() && uses_directory(*pid, root))
         .collect()
 }
 
-fn is_below(pid: u32, root: &Path) -> bool {
-    let alive = super::super::process::life(pid).is_some();
+fn uses_directory(pid: u32, root: &Path) -> bool {
+    let alive = super::super::process::instance(pid).is_some();
     let linked = |name: &str| {
         fs::read_link(format!("/proc/{pid}/{name}")).is_ok_and(|path| path.starts_with(root))
     };
@@ -63,9 +63,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_on_the_directory_ends_and_nothing_else() {
+    fn kills_only_processes_using_the_directory() {
         let root = tempfile::tempdir().unwrap();
-        let mut by_place = std::process::Command::new("sleep")
+        let mut inside = std::process::Command::new("sleep")
             .arg("60")
             .current_dir(root.path())
             .spawn()
@@ -74,9 +74,9 @@ mod tests {
             .arg("60")
             .spawn()
             .unwrap();
-        assert_eq!(processes_below(root.path()), [by_place.id()]);
-        end_all_below(root.path());
-        assert!(!by_place.wait().unwrap().success());
+        assert_eq!(processes_under(root.path()), [inside.id()]);
+        kill_processes_under(root.path());
+        assert!(!inside.wait().unwrap().success());
         assert!(other.try_wait().unwrap().is_none());
         other.kill().unwrap();
         other.wait().unwrap();

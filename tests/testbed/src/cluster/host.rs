@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Output, Stdio};
 
 use aegis_updates_core::base::duration::Millis;
-use aegis_updates_host::binary::Reach;
+use aegis_updates_host::binary::FetchConfig;
 use aegis_updates_server::config;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
@@ -47,7 +47,7 @@ pub struct Host {
     pub release_link: Option<PathBuf>,
     /// A command prefix for the host's processes, for example to enter a network namespace. May be
     /// empty.
-    enter: Vec<String>,
+    wrapper: Vec<String>,
     daemon: Option<Child>,
     /// How many times the daemon has been started.
     pub daemon_starts: u32,
@@ -57,8 +57,8 @@ impl Host {
     pub fn new(root: &Path, name: &str) -> Result<Self, Error> {
         let directory = root.join(name);
         fs::create_dir_all(&directory)
-            .map_err(Error::at("create the directory", directory.display()))?;
-        let lease = || Port::lease().map_err(Error::at("find a port for", name));
+            .map_err(Error::io("create the directory", directory.display()))?;
+        let lease = || Port::lease().map_err(Error::io("find a port for", name));
         Ok(Self {
             name: name.to_owned(),
             ports: Ports {
@@ -71,7 +71,7 @@ impl Host {
             directory,
             advertised: None,
             release_link: None,
-            enter: Vec::new(),
+            wrapper: Vec::new(),
             daemon: None,
             daemon_starts: 0,
         })
@@ -81,7 +81,7 @@ impl Host {
     ///
     /// `wrapper` is a command prefix that runs a process in the network namespace that owns the
     /// address.
-    pub fn live_at(&mut self, address: Ipv4Addr, enter: Vec<String>) {
+    pub fn move_to(&mut self, address: Ipv4Addr, wrapper: Vec<String>) {
         let ports = &mut self.ports;
         for port in [
             &mut ports.api,
@@ -92,7 +92,7 @@ impl Host {
         ] {
             port.ip = address;
         }
-        self.enter = enter;
+        self.wrapper = wrapper;
     }
 
     pub fn install_path(&self) -> PathBuf {
@@ -124,7 +124,7 @@ impl Host {
     }
 
     /// Returns what the observer needs to watch this host's database.
-    pub fn observed(&self) -> observer::Database {
+    pub fn observer_target(&self) -> observer::Database {
         observer::Database {
             name: self.name.clone(),
             data_dir: self.database_dir(),
@@ -146,7 +146,7 @@ impl Host {
             ))
         })?;
         let path = self.config_path();
-        fs::write(&path, text).map_err(Error::at("write", path.display()))
+        fs::write(&path, text).map_err(Error::io("write", path.display()))
     }
 
     fn config(
@@ -189,9 +189,9 @@ impl Host {
             },
             timeouts: config::Timeouts::default(),
             database: self.database(timings, peers),
-            origins: Reach {
-                look_every: Some(timings.look_every),
-                ..Reach::default()
+            origins: FetchConfig {
+                look_every: Some(timings.release_poll_interval),
+                ..FetchConfig::default()
             },
             checks: Default::default(),
             hooks: Default::default(),
@@ -254,9 +254,9 @@ impl Host {
                 .create(true)
                 .append(true)
                 .open(&path)
-                .map_err(Error::at("open", path.display()))
+                .map_err(Error::io("open", path.display()))
         };
-        let mut command = self.entering(command);
+        let mut command = self.wrap(command);
         let child = command
             .args(["serve", "--config"])
             .arg(self.config_path())
@@ -269,7 +269,7 @@ impl Host {
             // it.
             .process_group(0)
             .spawn()
-            .map_err(Error::at("start the daemon on", &self.name))?;
+            .map_err(Error::io("start the daemon on", &self.name))?;
         self.daemon = Some(child);
         self.daemon_starts += 1;
         Ok(())
@@ -277,34 +277,34 @@ impl Host {
 
     /// Runs a CLI command on this host and waits for it to exit.
     pub async fn run(&self, command: Command, arguments: &[&str]) -> Result<Output, Error> {
-        let mut command = self.entering(command);
+        let mut command = self.wrap(command);
         command
             .args(arguments)
             .current_dir(&self.directory)
             .stdin(Stdio::null())
             .output()
             .await
-            .map_err(Error::at("run the CLI for", &self.name))
+            .map_err(Error::io("run the CLI for", &self.name))
     }
 
     /// Prefixes `command` with the host's wrapper, if it has one.
-    fn entering(&self, command: Command) -> Command {
-        let Some((first, rest)) = self.enter.split_first() else {
+    fn wrap(&self, command: Command) -> Command {
+        let Some((first, rest)) = self.wrapper.split_first() else {
             return command;
         };
         let command = command.as_std();
-        let mut entering = Command::new(first);
-        entering
+        let mut wrapped = Command::new(first);
+        wrapped
             .args(rest)
             .arg(command.get_program())
             .args(command.get_args());
         for (name, value) in command.get_envs() {
             match value {
-                Some(value) => entering.env(name, value),
-                None => entering.env_remove(name),
+                Some(value) => wrapped.env(name, value),
+                None => wrapped.env_remove(name),
             };
         }
-        entering
+        wrapped
     }
 
     pub fn daemon_pid(&self) -> Option<u32> {
@@ -317,7 +317,7 @@ impl Host {
             Some(mut child) => child
                 .kill()
                 .await
-                .map_err(Error::at("kill the daemon on", &self.name)),
+                .map_err(Error::io("kill the daemon on", &self.name)),
             None => Err(Error(format!("no daemon is running on {}", self.name))),
         }
     }
@@ -333,11 +333,11 @@ impl Host {
             let _ = kill_process(pid, Signal::TERM);
         }
         let ended = child.wait().await;
-        ended.map_err(Error::at("wait for the daemon on", &self.name))
+        ended.map_err(Error::io("wait for the daemon on", &self.name))
     }
 
     /// Returns an error message if the daemon has exited unexpectedly.
-    pub fn ended(&mut self) -> Option<String> {
+    pub fn unexpected_exit(&mut self) -> Option<String> {
         let status = self.daemon.as_mut()?.try_wait().ok()??;
         Some(format!(
             "the daemon on {} exited unexpectedly ({status}); log: {}",
@@ -352,11 +352,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_host_that_was_moved_lives_at_its_address_and_runs_through_its_command() {
+    async fn moved_host_uses_its_address_and_wrapper() {
         let root = tempfile::tempdir().unwrap();
         let mut host = Host::new(root.path(), "n1").unwrap();
         let address = Ipv4Addr::new(198, 18, 0, 1);
-        host.live_at(address, ["env", "LED=there"].map(str::to_owned).to_vec());
+        host.move_to(address, ["env", "LED=there"].map(str::to_owned).to_vec());
         let mut command = Command::new("sh");
         command.env("KEPT", "too");
         let output = host.run(command, &["-c", "echo $LED $KEPT"]).await.unwrap();

@@ -24,7 +24,7 @@ use super::origin::Origin;
 use super::ports::Port;
 use super::releases::{Recipe, Release};
 use super::timings::Timings;
-use super::verdict::short;
+use super::verdict::short_digest;
 
 /// The binaries and settings that all clusters of a run share.
 #[derive(Debug, Clone)]
@@ -50,25 +50,25 @@ pub struct Cluster {
     pub installed: Release,
     _origin_port: Port,
     /// Declared last so that it is dropped after everything that uses the directory.
-    ground: Ground,
+    work_dir: WorkDir,
 }
 
 /// The cluster's temporary directory. Dropping it kills every process that uses the directory, then
 /// removes it.
 #[derive(Debug)]
-struct Ground {
+struct WorkDir {
     /// `None` if the directory is to be kept.
     directory: Option<TempDir>,
     path: PathBuf,
 }
 
-impl Ground {
+impl WorkDir {
     fn new() -> Result<Self, Error> {
-        let place = std::env::temp_dir();
+        let parent = std::env::temp_dir();
         let directory = tempfile::Builder::new()
             .prefix("aegis-updates-demo-")
             .tempdir()
-            .map_err(Error::at("create a directory in", place.display()))?;
+            .map_err(Error::io("create a directory in", parent.display()))?;
         Ok(Self {
             path: directory.path().to_owned(),
             directory: Some(directory),
@@ -76,24 +76,24 @@ impl Ground {
     }
 }
 
-impl Drop for Ground {
+impl Drop for WorkDir {
     fn drop(&mut self) {
-        end::end_all_below(&self.path);
+        end::kill_processes_under(&self.path);
         drop(self.directory.take());
     }
 }
 
 impl Cluster {
     pub fn directory(&self) -> &Path {
-        &self.ground.path
+        &self.work_dir.path
     }
 
     /// Keeps the directory after the cluster is dropped. The processes are still killed.
     pub fn keep(&mut self) -> &Path {
-        if let Some(directory) = self.ground.directory.take() {
+        if let Some(directory) = self.work_dir.directory.take() {
             let _ = directory.keep();
         }
-        &self.ground.path
+        &self.work_dir.path
     }
 
     pub fn host(&self, name: &str) -> Result<&Host, Error> {
@@ -128,7 +128,7 @@ impl Cluster {
             return Err(Error("the download server is stopped".to_owned()));
         };
         let reference_node = &self.tools.reference_node;
-        let release = recipe.mint(reference_node, &origin.path(name)).await?;
+        let release = recipe.build(reference_node, &origin.path(name)).await?;
         Ok((release, origin.url(name)))
     }
 
@@ -137,7 +137,11 @@ impl Cluster {
         let Some(origin) = &self.origin else {
             return Err(Error("the download server is stopped".to_owned()));
         };
-        let name = format!("database-{}-{}", release.version, short(&release.sha256));
+        let name = format!(
+            "database-{}-{}",
+            release.version,
+            short_digest(&release.sha256)
+        );
         let served = release.copy(&origin.path(&name)).await?;
         Ok((served, origin.url(&name)))
     }
@@ -150,8 +154,8 @@ impl Cluster {
     }
 
     /// Returns an error message for the first daemon that has exited unexpectedly.
-    pub fn daemon_ended(&mut self) -> Option<String> {
-        self.hosts.iter_mut().find_map(Host::ended)
+    pub fn unexpected_daemon_exit(&mut self) -> Option<String> {
+        self.hosts.iter_mut().find_map(Host::unexpected_exit)
     }
 }
 

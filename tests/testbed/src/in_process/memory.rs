@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_api::member::{
-    Consensus, Consistency, HostView, Identity, Order, Preview, Reading,
+    Consistency, HostView, Identity, Order, Preview, RaftStatus, StateRead,
 };
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::access::secret::Secret;
@@ -29,16 +29,17 @@ use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::{Position, RequestKey, Submission};
 use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_host::trust;
-use aegis_updates_host::trust::{Listed, Read};
+use aegis_updates_host::trust::{SignedRelease, VerifiedRepository};
 use aegis_updates_server::control::service::{
-    Call, MembershipAct, Place, Readiness, Service, Source, Unavailable, WriteError,
+    JournalCursor, MembershipAction, MetadataSource, Readiness, Service, Unavailable, WriteError,
+    WriteRequest,
 };
 use aegis_updates_server::control::watcher::Watcher;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use tokio::sync::watch;
 
-pub struct Core {
+pub struct InMemoryService {
     inner: Mutex<Inner>,
     applied: watch::Sender<u64>,
 }
@@ -48,7 +49,7 @@ struct Inner {
     journal: Vec<Record>,
     unavailable: Option<Unavailable>,
     /// The value that `unavailable` takes after the next write.
-    then: Option<Unavailable>,
+    unavailable_after_write: Option<Unavailable>,
     own_wall_ms: u64,
 }
 
@@ -57,22 +58,22 @@ const FORMED_WALL_MS: u64 = 1_795_000_000_000;
 /// The lifetime of the tokens that `InMemoryService::formed` creates.
 pub const TTL_MS: u64 = 1_000_000;
 
-impl Core {
+impl InMemoryService {
     /// Creates a cluster with one node and one token per role. `secret_of` returns the secrets.
     pub fn formed() -> Arc<Self> {
-        let core = Arc::new(Self {
+        let service = Arc::new(Self {
             inner: Mutex::new(Inner {
                 state: State::default(),
                 journal: Vec::new(),
                 unavailable: None,
-                then: None,
+                unavailable_after_write: None,
                 own_wall_ms: FORMED_WALL_MS,
             }),
             applied: watch::Sender::new(0),
         });
         let member = Principal::Member { member: ME };
-        core.must(&member, Command::OpenTerm(OpenTerm { idle_ms: None }));
-        core.must(&member, Command::FormCluster(founder()));
+        service.must_apply(&member, Command::OpenTerm(OpenTerm { idle_ms: None }));
+        service.must_apply(&member, Command::FormCluster(founder()));
         for role in Role::ALL {
             let command = Command::CreateToken(CreateToken {
                 id: format!("{role}-1"),
@@ -81,28 +82,28 @@ impl Core {
                 ttl_ms: TTL_MS,
                 key: None,
             });
-            core.must(&member, command);
+            service.must_apply(&member, command);
         }
-        core
+        service
     }
 
     /// Makes writes and linearizable reads fail for this reason.
-    pub fn lose(&self, how: Unavailable) {
-        self.locked().unavailable = Some(how);
+    pub fn set_unavailable(&self, reason: Unavailable) {
+        self.locked().unavailable = Some(reason);
     }
 
     /// Advances the host's wall clock without appending an entry.
-    pub fn pass(&self, ms: u64) {
+    pub fn advance_clock(&self, ms: u64) {
         self.locked().own_wall_ms += ms;
     }
 
     /// Like `set_unavailable`, but takes effect after the next write.
-    pub fn lose_after_a_write(&self, how: Unavailable) {
-        self.locked().then = Some(how);
+    pub fn set_unavailable_after_write(&self, reason: Unavailable) {
+        self.locked().unavailable_after_write = Some(reason);
     }
 
     /// Sets the status of every node in every plan.
-    pub fn put_nodes_into(&self, status: &Status) {
+    pub fn set_node_statuses(&self, status: &Status) {
         let mut inner = self.locked();
         let plans = inner.state.plans.values_mut();
         for node in plans.flat_map(|plan| plan.nodes.values_mut()) {
@@ -115,7 +116,7 @@ impl Core {
         self.locked().journal.len()
     }
 
-    fn must(&self, actor: &Principal, command: Command) {
+    fn must_apply(&self, actor: &Principal, command: Command) {
         let outcome = self.commit(actor.clone(), None, None, command);
         assert!(outcome.is_ok(), "{outcome:?}");
     }
@@ -147,7 +148,7 @@ impl Core {
         };
         let outcome = apply(&mut inner.state, position, &submission);
         inner.journal.extend(outcome.facts);
-        inner.unavailable = inner.then.take();
+        inner.unavailable = inner.unavailable_after_write.take();
         self.applied.send_replace(position.index);
         outcome.result.map_err(WriteError::Refused)
     }
@@ -181,16 +182,16 @@ fn founder() -> FormCluster {
     }
 }
 
-impl Service for Core {
-    fn submit(&self, call: Call) -> BoxFuture<'_, Result<Reply, WriteError>> {
+impl Service for InMemoryService {
+    fn submit(&self, call: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>> {
         ready(self.commit(call.actor, call.reason, call.request, call.command)).boxed()
     }
 
-    fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<Reading, Unavailable>> {
+    fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<StateRead, Unavailable>> {
         let inner = self.locked();
         let reading = match (consistency, inner.unavailable) {
             (Consistency::Linearizable, Some(unavailable)) => Err(unavailable),
-            (_, unavailable) => Ok(Reading {
+            (_, unavailable) => Ok(StateRead {
                 state: Arc::new(inner.state.clone()),
                 stale_ms: unavailable.map(|_| 1_500),
             }),
@@ -202,7 +203,7 @@ impl Service for Core {
         ready(Ok(vec!["listening".to_owned()])).boxed()
     }
 
-    fn own_host(&self) -> HostView {
+    fn local_host_view(&self) -> HostView {
         HostView::default()
     }
 
@@ -234,7 +235,7 @@ impl Service for Core {
         ready(published).boxed()
     }
 
-    fn program_in(
+    fn binary_digest_in_archive(
         &self,
         _: String,
         archive: Digest,
@@ -243,26 +244,26 @@ impl Service for Core {
     }
 
     /// Verifies the upload against its digest, then discards it.
-    fn keep_artifact(
+    fn store_artifact(
         &self,
         sha256: Digest,
         upload: Upload,
     ) -> BoxFuture<'_, Result<Digest, String>> {
-        let kept = async move {
+        let stored = async move {
             let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
-            let kept = upload.keep(directory.path(), &sha256).await;
-            kept.map(|_| sha256).map_err(|error| error.to_string())
+            let stored = upload.store(directory.path(), &sha256).await;
+            stored.map(|_| sha256).map_err(|error| error.to_string())
         };
-        kept.boxed()
+        stored.boxed()
     }
 
     /// Lists two signed releases: 1.2.0, and 1.3.0, which is revoked.
     fn read_repository(
         &self,
         repository: Repository,
-        _: Source,
-    ) -> BoxFuture<'_, Result<Read, trust::Error>> {
-        let listed = |version: &str, revoked: Option<&str>| Listed {
+        _: MetadataSource,
+    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
+        let listed = |version: &str, revoked: Option<&str>| SignedRelease {
             manifest: Manifest {
                 product: repository.product.clone(),
                 version: version.parse().expect("a version"),
@@ -286,7 +287,7 @@ impl Service for Core {
             size: 7,
             builders: Ok(Default::default()),
         };
-        let read = Read {
+        let read = VerifiedRepository {
             releases: vec![
                 listed("1.3.0", Some("it loses writes")),
                 listed("1.2.0", None),
@@ -304,12 +305,12 @@ impl Service for Core {
         ready(BTreeMap::new()).boxed()
     }
 
-    fn answer_within(&self) -> Duration {
+    fn response_timeout(&self) -> Duration {
         Duration::from_secs(2)
     }
 
-    fn consensus(&self) -> Consensus {
-        Consensus {
+    fn consensus(&self) -> RaftStatus {
+        RaftStatus {
             leader: Some(ME),
             term: 1,
             role: "leader".into(),
@@ -337,7 +338,7 @@ impl Service for Core {
     fn journal(
         &self,
         order: Order,
-        after: Option<Place>,
+        after: Option<JournalCursor>,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>> {
         let mut records: Vec<_> = self
@@ -361,7 +362,7 @@ impl Service for Core {
         ready(Ok(records)).boxed()
     }
 
-    fn applied(&self) -> Watcher {
+    fn watch_applied(&self) -> Watcher {
         Watcher::new(self.applied.subscribe())
     }
 
@@ -379,12 +380,12 @@ impl Service for Core {
         _: Principal,
         _: Option<String>,
         _: NodeName,
-        _: MembershipAct,
+        _: MembershipAction,
     ) -> BoxFuture<'_, Result<Reply, WriteError>> {
         ready(Ok(Reply::Unchanged)).boxed()
     }
 
-    fn replace_ca(
+    fn rotate_ca(
         &self,
         _: Principal,
         _: Option<String>,
@@ -393,7 +394,7 @@ impl Service for Core {
         ready(Ok(Reply::Unchanged)).boxed()
     }
 
-    fn member_is_at(&self, node: &NodeName, _peer: &str) -> Result<(), Refusal> {
+    fn set_peer_address(&self, node: &NodeName, _peer: &str) -> Result<(), Refusal> {
         self.locked().state.node(node).map(drop)
     }
 

@@ -20,22 +20,22 @@ use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::Submission;
 use aegis_updates_host::binary::fetch::shared::Piece;
 use aegis_updates_host::trust;
-use aegis_updates_host::trust::Read;
+use aegis_updates_host::trust::VerifiedRepository;
 use aegis_updates_raft::application::{Node as Seat, Payload};
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::member::{self, ImagePolicy, Member, Peers, Timing};
+use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy, Timing};
 use aegis_updates_raft::pki::{Authority, Credentials, Request};
 use aegis_updates_raft::store::{self, Presence, Store, SystemClock};
 use aegis_updates_raft::view::Role;
-use aegis_updates_server::control::evidence::Evidence;
-use aegis_updates_server::control::machine::{Machine, decode_reply, encode_submission};
+use aegis_updates_server::control::evidence::SampleStore;
+use aegis_updates_server::control::machine::{StateMachine, decode_reply, encode_submission};
 use aegis_updates_server::control::member_service::{Keys, LocalHost, MemberService};
-use aegis_updates_server::control::peers::server::{Slot, handler};
+use aegis_updates_server::control::peers::server::{ServiceCell, handler};
 use aegis_updates_server::control::peers::wire::{HostCheck, HostCheckRequest};
 use aegis_updates_server::control::replica::{Replica, Timeouts};
 use aegis_updates_server::control::service::{Service, WriteError};
 use aegis_updates_server::control::term;
-use aegis_updates_server::http::api::Api;
+use aegis_updates_server::http::api::ApiState;
 use aegis_updates_server::http::middleware::limiter::Limiter;
 use aegis_updates_server::http::router::router;
 use aegis_updates_server::http::transport::listen::serve_tcp;
@@ -48,10 +48,10 @@ use crate::support::wait::wait_until;
 
 pub const CLUSTER: &str = "paper";
 /// The contents of the only binary that the stub host can serve.
-pub const PROGRAM: &[u8] = b"a small program";
+pub const TEST_BINARY: &[u8] = b"a small program";
 pub const ME: MemberId = MemberId(1);
 /// The timeout for operations that are expected to succeed.
-pub const LATE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 const TIMING: Timing = Timing {
     heartbeat_ms: 50,
     election_min_ms: 150,
@@ -72,7 +72,7 @@ pub struct Rig {
 
 /// Summarizes everything that a rejected command must leave unchanged.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Print {
+pub struct StateFingerprint {
     effects: Digest,
     journal_index: u64,
     journal_count: u64,
@@ -82,7 +82,7 @@ impl Rig {
     /// Starts a member that leads its first term but has not committed `OpenTerm` yet.
     pub async fn unopened() -> Self {
         let authority = Authority::create(CLUSTER, wall_now()).unwrap();
-        let credentials = certified(&authority, ME.0, CLUSTER);
+        let credentials = issue_credentials(&authority, ME.0, CLUSTER);
         let dir = TempDir::new().unwrap();
         let rig = Self::start(dir, authority, credentials).await;
         let seat = Seat {
@@ -91,11 +91,11 @@ impl Rig {
             key: None,
         };
         rig.member().init(seat).await.unwrap();
-        rig.leads().await;
+        rig.wait_for_leadership().await;
         // The member becomes leader before its membership entry is applied. That entry writes to
         // the journal, so wait for it.
         let applied = async || rig.state().head.membership.voters.contains(&ME);
-        wait_until(LATE, "the first membership is applied", applied).await;
+        wait_until(TIMEOUT, "the first membership is applied", applied).await;
         rig
     }
 
@@ -108,7 +108,10 @@ impl Rig {
 
     pub async fn open_term(&self) {
         let replica = self.member_service.replica();
-        wait_until(LATE, "the term is open", async || term::open(replica).await).await;
+        wait_until(TIMEOUT, "the term is open", async || {
+            term::open(replica).await
+        })
+        .await;
     }
 
     /// Restarts the member from the same data directory. It leads a new term, which is not open
@@ -127,7 +130,7 @@ impl Rig {
         member_service.replica().member().shutdown().await;
         drop(member_service);
         let rig = Self::start(dir, authority, credentials).await;
-        rig.leads().await;
+        rig.wait_for_leadership().await;
         assert!(rig.member_service.consensus().term > before);
         rig
     }
@@ -140,11 +143,11 @@ impl Rig {
         };
         let fatal = Fatal::new(|reason| eprintln!("the member failed: {reason}"));
         let store = Store::open(dir.path(), owner, Presence::MayBeNew, fatal.clone()).unwrap();
-        let (machine, published) = Machine::new(fatal);
-        let slot: Slot = Arc::new(OnceLock::new());
+        let (machine, published) = StateMachine::new(fatal);
+        let slot: ServiceCell = Arc::new(OnceLock::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
-        let peers = Peers {
+        let peers = PeerSettings {
             listener,
             credentials: credentials.clone(),
             handler: handler(slot.clone()),
@@ -156,13 +159,13 @@ impl Rig {
         };
         let settings = member::Settings {
             timing: TIMING,
-            images: ImagePolicy::default(),
+            snapshots: RaftSnapshotPolicy::default(),
         };
         let member = Member::start(settings, store, machine, peers)
             .await
             .unwrap();
         let clock = Arc::new(SystemClock::new().unwrap());
-        let evidence = Arc::new(Evidence::default());
+        let evidence = Arc::new(SampleStore::default());
         let replica = Replica::new(member, published, evidence, clock, Timeouts::default());
         let identity = Identity {
             cluster: CLUSTER.to_owned(),
@@ -176,7 +179,7 @@ impl Rig {
             credentials: credentials.clone(),
             authorities: vec![authority.clone()],
         };
-        let member_service = MemberService::new(replica, identity, keys, Arc::new(NoHost));
+        let member_service = MemberService::new(replica, identity, keys, Arc::new(StubHost));
         let member_service = Arc::new(member_service);
         assert!(slot.set(member_service.clone()).is_ok());
         let mut rig = Self {
@@ -194,7 +197,7 @@ impl Rig {
 
     /// Starts another API listener for this member and returns its address.
     pub async fn listen(&self, limiter: Limiter) -> String {
-        let api = Api::with_limiter(self.member_service.clone(), limiter);
+        let api = ApiState::with_limiter(self.member_service.clone(), limiter);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let serving = serve_tcp(listener, None, router(&api), self.stop.clone());
@@ -210,9 +213,9 @@ impl Rig {
         self.member_service.replica().state()
     }
 
-    async fn leads(&self) {
+    async fn wait_for_leadership(&self) {
         let leads = async || self.member().view().role == Role::Leader;
-        wait_until(LATE, "the member leads", leads).await;
+        wait_until(TIMEOUT, "the member leads", leads).await;
     }
 
     /// Appends a submission directly to the log, bypassing the checks that the member makes before
@@ -226,13 +229,13 @@ impl Rig {
         let term = self.member().view().term;
         let payload = Payload::new(bytes);
         let proposed: Result<_, WriteError> =
-            self.member().propose_in_term(term, payload, LATE).await;
+            self.member().propose_in_term(term, payload, TIMEOUT).await;
         decode_reply(&proposed.unwrap().bytes).unwrap()
     }
 
-    pub fn print(&self) -> Print {
+    pub fn fingerprint(&self) -> StateFingerprint {
         let state = self.state();
-        Print {
+        StateFingerprint {
             effects: digest_of_effects(&state).unwrap(),
             journal_index: state.head.journal.last_index,
             journal_count: state.head.journal.count,
@@ -247,14 +250,14 @@ impl Rig {
         records.map(|record| (*record).clone()).collect()
     }
 
-    pub async fn end(self) {
+    pub async fn shutdown(self) {
         self.stop.cancel();
         self.member().shutdown().await;
     }
 }
 
 /// Issues credentials for a member of `cluster`, signed by `authority`.
-pub fn certified(authority: &Authority, member: u64, cluster: &str) -> Credentials {
+pub fn issue_credentials(authority: &Authority, member: u64, cluster: &str) -> Credentials {
     let request = Request::create().unwrap();
     let host = ["127.0.0.1".to_owned()];
     let issued = authority.issue(&request.csr_pem, cluster, member, &host, wall_now());
@@ -274,15 +277,15 @@ pub fn wall_now() -> SystemTime {
 }
 
 /// Stands in for the host agent with fixed responses.
-struct NoHost;
+struct StubHost;
 
-impl LocalHost for NoHost {
-    fn look(&self, _: HostCheckRequest, _: Vec<String>) -> BoxFuture<'_, HostCheck> {
+impl LocalHost for StubHost {
+    fn check_release(&self, _: HostCheckRequest, _: Vec<String>) -> BoxFuture<'_, HostCheck> {
         Box::pin(ready(HostCheck::default()))
     }
 
     /// Always reports that the archive is still being fetched.
-    fn program_in(
+    fn binary_digest_in_archive(
         &self,
         _: String,
         _: Digest,
@@ -297,7 +300,7 @@ impl LocalHost for NoHost {
         repository: Repository,
         _: Option<Vec<String>>,
         _: u64,
-    ) -> BoxFuture<'_, Result<Read, trust::Error>> {
+    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
         Box::pin(async move {
             if repository.root == "forged" {
                 return Err(trust::Error::Untrusted {
@@ -306,7 +309,7 @@ impl LocalHost for NoHost {
                     code: "untrusted_repository",
                 });
             }
-            Ok(Read {
+            Ok(VerifiedRepository {
                 releases: Vec::new(),
                 metadata: repository.metadata,
                 expires_wall_ms: u64::MAX,
@@ -318,13 +321,13 @@ impl LocalHost for NoHost {
     }
 
     /// Serves the test binary in chunks of four bytes.
-    fn piece(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
-        let rest = PROGRAM.get(offset as usize..).unwrap_or_default();
+    fn read_chunk(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
+        let rest = TEST_BINARY.get(offset as usize..).unwrap_or_default();
         let piece = Piece {
             bytes: rest[..rest.len().min(4)].into(),
-            size: Some(PROGRAM.len() as u64),
+            size: Some(TEST_BINARY.len() as u64),
         };
-        Box::pin(ready((sha256 == Digest::of(PROGRAM)).then_some(piece)))
+        Box::pin(ready((sha256 == Digest::of(TEST_BINARY)).then_some(piece)))
     }
 
     fn database_ready(&self) -> bool {

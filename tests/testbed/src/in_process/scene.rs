@@ -14,7 +14,7 @@ use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
 use aegis_updates_core::base::version::Supported;
 use aegis_updates_core::fleet::intent::{Evidence, Permit, PermitKind};
 use aegis_updates_core::fleet::node::Node;
-use aegis_updates_core::fleet::observation::{Answer, Database, Observation, Report};
+use aegis_updates_core::fleet::observation::{Database, IntentResult, Observation, Report};
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::plans::spec::{Binary, Release, Spec};
 use aegis_updates_core::plans::strategy::Strategy;
@@ -26,16 +26,16 @@ use aegis_updates_core::state_machine::commands::{
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_core::state_machine::submission::{RequestKey, Submission};
-use aegis_updates_server::control::peers::wire::SampleAsk;
+use aegis_updates_server::control::peers::wire::SampleRequest;
 use futures_util::stream::{self, StreamExt as _};
 
 use super::rig::{CLUSTER, ME, Rig};
 
 pub const PLAN: PlanId = PlanId(1);
 /// The number of concurrent proposals when a test needs thousands of entries.
-const AT_ONCE: usize = 4_096;
+const CONCURRENT_PROPOSALS: usize = 4_096;
 
-pub fn name(number: u64) -> NodeName {
+pub fn node_name(number: u64) -> NodeName {
     format!("node-{number}").parse().unwrap()
 }
 
@@ -44,7 +44,7 @@ pub fn secret_of(role: Role) -> String {
 }
 
 /// The binary that every node runs before a plan.
-pub fn old() -> Binary {
+pub fn old_binary() -> Binary {
     Binary {
         version: "1.0.0".to_owned(),
         digest: Digest::of(b"old"),
@@ -63,7 +63,7 @@ pub fn spec(nodes: Option<&[u64]>, strategy: Strategy) -> Spec {
             irreversible: false,
         }),
         drain_ms: None,
-        nodes: nodes.map(|numbers| numbers.iter().map(|number| name(*number)).collect()),
+        nodes: nodes.map(|numbers| numbers.iter().map(|number| node_name(*number)).collect()),
         strategy,
         data: Default::default(),
     }
@@ -85,7 +85,7 @@ pub fn joiner(number: u64, token: Digest) -> JoinCluster {
     JoinCluster {
         token,
         nonce: Digest::of(format!("nonce {number}").as_bytes()),
-        node: name(number),
+        node: node_name(number),
         address: format!("http://host-{number}:1"),
         api: String::new(),
         peer: format!("host-{number}:2"),
@@ -108,7 +108,7 @@ pub fn join_token(id: &str, secret: Digest) -> Command {
 impl Rig {
     /// Forms a cluster with this many nodes and one token per role. Only the first node has a
     /// running member.
-    pub async fn of(nodes: u64) -> Self {
+    pub async fn with_nodes(nodes: u64) -> Self {
         Self::with_voters_max(nodes, 5).await
     }
 
@@ -116,7 +116,7 @@ impl Rig {
         let rig = Self::unformed().await;
         let founder = FormCluster {
             cluster: CLUSTER.to_owned(),
-            node: name(1),
+            node: node_name(1),
             member: ME,
             address: "http://127.0.0.1:1".to_owned(),
             api: String::new(),
@@ -135,11 +135,11 @@ impl Rig {
         // Submit through the replica, so that the replicated wall clock starts at the host's time.
         let replica = rig.member_service.replica();
         let formed = replica
-            .submit(replica.own(Command::FormCluster(founder)))
+            .submit(replica.member_request(Command::FormCluster(founder)))
             .await;
         formed.unwrap();
         for role in Role::ALL {
-            rig.must(
+            rig.must_apply(
                 ME,
                 token(
                     &format!("{role}-1"),
@@ -151,42 +151,42 @@ impl Rig {
         }
         for number in 2..=nodes {
             let secret = Digest::of(&number.to_be_bytes());
-            rig.must(ME, join_token(&format!("join-{number}"), secret))
+            rig.must_apply(ME, join_token(&format!("join-{number}"), secret))
                 .await;
-            rig.must(ME, Command::JoinCluster(joiner(number, secret)))
+            rig.must_apply(ME, Command::JoinCluster(joiner(number, secret)))
                 .await;
         }
         rig
     }
 
-    pub async fn put(&self, member: MemberId, command: Command) -> Result<Reply, Refusal> {
+    pub async fn try_apply(&self, member: MemberId, command: Command) -> Result<Reply, Refusal> {
         self.append(&submission(member, command)).await
     }
 
-    pub async fn must(&self, member: MemberId, command: Command) -> Reply {
-        let shown = format!("{command:?}");
-        match self.put(member, command).await {
+    pub async fn must_apply(&self, member: MemberId, command: Command) -> Reply {
+        let debug_text = format!("{command:?}");
+        match self.try_apply(member, command).await {
             Ok(reply) => reply,
-            Err(refusal) => panic!("{shown}: {refusal}"),
+            Err(refusal) => panic!("{debug_text}: {refusal}"),
         }
     }
 
     /// Appends the submissions concurrently and asserts that none is rejected.
-    pub async fn must_all(&self, submissions: impl Iterator<Item = Submission>) {
+    pub async fn must_apply_all(&self, submissions: impl Iterator<Item = Submission>) {
         let put = |submission: Submission| async move { self.append(&submission).await };
         let outcomes = stream::iter(submissions).map(put);
         let refused = outcomes
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(CONCURRENT_PROPOSALS)
             .filter(|outcome| std::future::ready(outcome.is_err()));
         assert_eq!(refused.count().await, 0);
     }
 
     pub fn node(&self, number: u64) -> Node {
-        self.state().nodes[&name(number)].clone()
+        self.state().nodes[&node_name(number)].clone()
     }
 
     /// Builds the next report of a node's host for its latest generation.
-    pub fn report(&self, number: u64, database: Database, report: Report) -> Observation {
+    pub fn observation(&self, number: u64, database: Database, report: Report) -> Observation {
         let node = self.node(number);
         Observation {
             node: node.name,
@@ -197,82 +197,86 @@ impl Rig {
         }
     }
 
-    pub async fn see(&self, number: u64, database: Database, report: Report) {
+    pub async fn commit_report(&self, number: u64, database: Database, report: Report) {
         let member = self.node(number).member;
-        let seen = self.report(number, database, report);
-        self.must(member, Command::Observe(seen)).await;
+        let seen = self.observation(number, database, report);
+        self.must_apply(member, Command::Observe(seen)).await;
     }
 
-    pub async fn create(&self, spec: Spec) {
-        self.must(ME, Command::CreatePlan(spec)).await;
+    pub async fn create_plan(&self, spec: Spec) {
+        self.must_apply(ME, Command::CreatePlan(spec)).await;
     }
 
-    pub async fn execute(&self) {
+    pub async fn execute_plan(&self) {
         let execute = Command::ExecutePlan(ExecutePlan {
             plan: PLAN,
             revision: None,
             basis: None,
         });
-        self.must(ME, execute).await;
+        self.must_apply(ME, execute).await;
     }
 
     /// Three nodes and a plan for them that has not been executed.
     pub async fn pending() -> Self {
-        Self::pending_as(Strategy::default()).await
+        Self::pending_with(Strategy::default()).await
     }
 
-    pub async fn pending_as(strategy: Strategy) -> Self {
-        let rig = Self::of(3).await;
-        rig.create(spec(None, strategy)).await;
+    pub async fn pending_with(strategy: Strategy) -> Self {
+        let rig = Self::with_nodes(3).await;
+        rig.create_plan(spec(None, strategy)).await;
         rig
     }
 
     pub async fn running() -> Self {
-        Self::running_as(Strategy::default()).await
+        Self::running_with(Strategy::default()).await
     }
 
-    pub async fn running_as(strategy: Strategy) -> Self {
-        let rig = Self::pending_as(strategy).await;
-        rig.execute().await;
+    pub async fn running_with(strategy: Strategy) -> Self {
+        let rig = Self::pending_with(strategy).await;
+        rig.execute_plan().await;
         rig
     }
 
     /// A running plan in which every node has staged the new binary and reported its rollback
     /// target.
     pub async fn staged() -> Self {
-        Self::staged_as(Strategy::default()).await
+        Self::staged_with(Strategy::default()).await
     }
 
-    pub async fn staged_as(strategy: Strategy) -> Self {
-        let rig = Self::running_as(strategy).await;
+    pub async fn staged_with(strategy: Strategy) -> Self {
+        let rig = Self::running_with(strategy).await;
         rig.stage().await;
         rig
     }
 
     pub async fn stage(&self) {
         for number in 1..=3 {
-            let rollback_target = old();
-            self.see(number, healthy(), Report::Preflight { rollback_target })
-                .await;
+            let rollback_target = old_binary();
+            self.commit_report(
+                number,
+                healthy_database(),
+                Report::Preflight { rollback_target },
+            )
+            .await;
             let staged = Report::Answered {
-                answer: Answer::Staged,
+                answer: IntentResult::Staged,
                 acted: false,
             };
-            self.see(number, healthy(), staged).await;
+            self.commit_report(number, healthy_database(), staged).await;
         }
     }
 
     /// Builds a grant to update a node, with evidence that the listed nodes are healthy.
     pub fn grant(&self, number: u64, seen: &[u64]) -> Grant {
         let evidence = seen.iter().map(|number| Evidence {
-            node: name(*number),
+            node: node_name(*number),
             healthy: true,
             age_ms: 10,
         });
         Grant {
             plan: PLAN,
             revision: self.state().plans[&PLAN].revision,
-            node: name(number),
+            node: node_name(number),
             after: self.node(number).generation,
             purpose: Purpose::Update,
             evidence: evidence.collect(),
@@ -283,7 +287,8 @@ impl Rig {
     /// A running plan in which the leader has granted the second node's update.
     pub async fn granted() -> Self {
         let rig = Self::staged().await;
-        rig.must(ME, Command::Grant(rig.grant(2, &[1, 2, 3]))).await;
+        rig.must_apply(ME, Command::Grant(rig.grant(2, &[1, 2, 3])))
+            .await;
         rig
     }
 
@@ -299,21 +304,21 @@ impl Rig {
     pub async fn permitted() -> Self {
         let rig = Self::granted().await;
         let permit = Command::AcceptPermit(AcceptPermit {
-            node: name(2),
+            node: node_name(2),
             permit: rig.permit(PermitKind::Drain, 1),
         });
-        rig.must(MemberId(2), permit).await;
+        rig.must_apply(MemberId(2), permit).await;
         rig
     }
 
     /// Gives the leader a fresh, healthy sample from every host.
-    pub fn hear(&self) {
+    pub fn send_health_samples(&self) {
         let state = self.state();
         for node in state.nodes.values().cloned() {
             let sample = Sample {
                 healthy: true,
-                version: node.database.version.or(Some(old().version)),
-                digest: node.database.digest.or(Some(old().digest)),
+                version: node.database.version.or(Some(old_binary().version)),
+                digest: node.database.digest.or(Some(old_binary().digest)),
                 ready: !node.database.drained,
                 drained: node.database.drained,
                 safe_to_stop: Ok(()),
@@ -322,7 +327,7 @@ impl Rig {
                 step: None,
                 remarks: Default::default(),
             };
-            let ask = SampleAsk {
+            let request = SampleRequest {
                 node: node.name,
                 sample,
                 supports: Some(Supported::FIRST),
@@ -330,15 +335,19 @@ impl Rig {
                 replaced: None,
                 applied: Some(state.head.applied),
             };
-            assert!(self.member_service.sample(node.member, ask).leads);
+            assert!(
+                self.member_service
+                    .handle_sample(node.member, request)
+                    .leads
+            );
         }
     }
 }
 
-pub fn healthy() -> Database {
+pub fn healthy_database() -> Database {
     Database {
-        digest: Some(old().digest),
-        installed: Some(old().digest),
+        digest: Some(old_binary().digest),
+        installed: Some(old_binary().digest),
         version: Some("1.0.0".to_owned()),
         healthy: true,
         drained: false,
@@ -369,7 +378,7 @@ pub fn submission(member: MemberId, command: Command) -> Submission {
 }
 
 /// Builds a submission with an idempotency key.
-pub fn keyed(member: MemberId, command: Command, key: &str) -> Submission {
+pub fn keyed_submission(member: MemberId, command: Command, key: &str) -> Submission {
     Submission {
         request: Some(RequestKey {
             key: key.to_owned(),

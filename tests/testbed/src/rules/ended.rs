@@ -8,7 +8,7 @@ use aegis_updates_core::state_machine::state::State;
 
 /// Checks that every node of a `Completed` plan reports its version, and that no node of a
 /// `RolledBack` update still runs its binary.
-pub fn ended_truly(state: &State, plan: &Plan) -> Result<(), String> {
+pub fn check_plan_outcome(state: &State, plan: &Plan) -> Result<(), String> {
     for (name, progress) in &plan.nodes {
         let Some(node) = state.nodes.get(name) else {
             continue;
@@ -21,8 +21,8 @@ pub fn ended_truly(state: &State, plan: &Plan) -> Result<(), String> {
                 let version = node.database.version.as_deref() == Some(target.version.as_str());
                 // The latest report may show that the database has since become unhealthy, but not
                 // that it runs another version.
-                let fell_ill = !node.database.healthy && node.database.version.is_none();
-                if progress.status != progress::Status::Updated || (!version && !fell_ill) {
+                let became_unhealthy = !node.database.healthy && node.database.version.is_none();
+                if progress.status != progress::Status::Updated || (!version && !became_unhealthy) {
                     return Err(format!(
                         "{} is Completed, but {name} is {} and reported version {:?}",
                         plan.id,
@@ -35,7 +35,7 @@ pub fn ended_truly(state: &State, plan: &Plan) -> Result<(), String> {
                 let moved = progress
                     .rollback_target
                     .as_ref()
-                    .is_some_and(|back| back.digest != target.digest);
+                    .is_some_and(|previous| previous.digest != target.digest);
                 if moved && progress.permitted && node.database.digest == Some(target.digest) {
                     return Err(format!(
                         "{} is RolledBack, but {name} still runs its binary",

@@ -9,38 +9,39 @@ use aegis_updates_core::fleet::observation::Database;
 use aegis_updates_core::journal::fact::Fact;
 
 use crate::tape::{
-    FORMAT, Fault, Header, InstallPath, Line, Plan, Process, Rest, Tape, Traffic, Written,
+    FORMAT, FactEntry, Fault, FinalState, Header, InstallPath, Plan, Process, Trace, TraceEvent,
+    Traffic,
 };
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
 /// Returns a trace in which three nodes are updated from `old` to `new`: n2 and n3 while n1 is the
 /// leader, then n1 while n2 is.
-pub fn good() -> Tape {
+pub fn valid_trace() -> Trace {
     let mut lines = members();
     for name in NAMES {
         lines.push(health(200, name, Some("1.0.0")));
         lines.push(path(1_000, name, Some("old"), 0o755));
     }
     let plan = PlanId(1);
-    for (turn, name, term, leader) in [(0, "n2", 1, 1), (1, "n3", 1, 1), (2, "n1", 2, 2)] {
-        lines.extend(pass(plan, turn, name, term, leader));
+    for (position, name, term, leader) in [(0, "n2", 1, 1), (1, "n3", 1, 1), (2, "n1", 2, 2)] {
+        lines.extend(node_update(plan, position, name, term, leader));
     }
-    lines.push(Line::Plan(Plan {
+    lines.push(TraceEvent::Plan(Plan {
         id: plan.to_string(),
         sha256: "new".to_owned(),
         version: "1.1.0".to_owned(),
         sound: true,
         harms_clients: false,
     }));
-    lines.push(Line::Traffic(Traffic {
+    lines.push(TraceEvent::Traffic(Traffic {
         sent: 100,
         acknowledged: 50,
         read_back: 50,
         ..Traffic::default()
     }));
-    lines.push(rest(7_000, "Completed"));
-    Tape {
+    lines.push(final_state(7_000, "Completed"));
+    Trace {
         header: Header {
             format: FORMAT,
             cluster: "by hand".to_owned(),
@@ -52,11 +53,11 @@ pub fn good() -> Tape {
             from_ms: 1_000,
             to_ms: 9_000,
         },
-        lines,
+        events: lines,
     }
 }
 
-fn members() -> Vec<Line> {
+fn members() -> Vec<TraceEvent> {
     let member = |index: u64, name: &str| Fact::NodeJoined {
         node: node(name),
         member: MemberId(index),
@@ -68,8 +69,8 @@ fn members() -> Vec<Line> {
 }
 
 /// Returns the journal, process, health and install path events of one node's update.
-fn pass(plan: PlanId, turn: u64, name: &str, term: u64, leader: u64) -> Vec<Line> {
-    let (index, ms) = (10 + 10 * turn, 3_000 + 700 * turn);
+fn node_update(plan: PlanId, position: u64, name: &str, term: u64, leader: u64) -> Vec<TraceEvent> {
+    let (index, ms) = (10 + 10 * position, 3_000 + 700 * position);
     let generation = generation(1);
     let staged = Fact::NodeStatus {
         plan,
@@ -115,10 +116,10 @@ fn pass(plan: PlanId, turn: u64, name: &str, term: u64, leader: u64) -> Vec<Line
 }
 
 pub fn all_healthy() -> Vec<Evidence> {
-    NAMES.map(|name| seen(name, true)).to_vec()
+    NAMES.map(|name| health_sample(name, true)).to_vec()
 }
 
-pub fn seen(name: &str, healthy: bool) -> Evidence {
+pub fn health_sample(name: &str, healthy: bool) -> Evidence {
     Evidence {
         node: node(name),
         healthy,
@@ -126,7 +127,13 @@ pub fn seen(name: &str, healthy: bool) -> Evidence {
     }
 }
 
-pub fn granted(index: u64, name: &str, number: u64, goal: &str, evidence: Vec<Evidence>) -> Line {
+pub fn granted(
+    index: u64,
+    name: &str,
+    number: u64,
+    goal: &str,
+    evidence: Vec<Evidence>,
+) -> TraceEvent {
     let granted = Fact::Granted {
         plan: PlanId(1),
         node: node(name),
@@ -141,8 +148,8 @@ pub fn granted(index: u64, name: &str, number: u64, goal: &str, evidence: Vec<Ev
 }
 
 /// Changes the leader that is recorded in a grant.
-pub fn taken_by(member: u64, mut line: Line) -> Line {
-    if let Line::Fact(Written {
+pub fn with_leader(member: u64, mut line: TraceEvent) -> TraceEvent {
+    if let TraceEvent::Fact(FactEntry {
         fact: Fact::Granted { leader, .. },
         ..
     }) = &mut line
@@ -152,7 +159,13 @@ pub fn taken_by(member: u64, mut line: Line) -> Line {
     line
 }
 
-pub fn permitted(index: u64, name: &str, number: u64, kind: PermitKind, attempt: u64) -> Line {
+pub fn permitted(
+    index: u64,
+    name: &str,
+    number: u64,
+    kind: PermitKind,
+    attempt: u64,
+) -> TraceEvent {
     let permitted = Fact::Permitted {
         node: node(name),
         generation: generation(number),
@@ -162,7 +175,7 @@ pub fn permitted(index: u64, name: &str, number: u64, kind: PermitKind, attempt:
     fact(index, 2, permitted)
 }
 
-pub fn token_made(index: u64, id: &str) -> Line {
+pub fn token_created(index: u64, id: &str) -> TraceEvent {
     let made = Fact::TokenCreated {
         id: id.to_owned(),
         grants: "viewer".to_owned(),
@@ -171,23 +184,23 @@ pub fn token_made(index: u64, id: &str) -> Line {
     fact(index, 2, made)
 }
 
-pub fn answered(index: u64, name: &str, number: u64, word: &str) -> Line {
-    fact(index, 2, answer(name, number, word))
+pub fn answered(index: u64, name: &str, number: u64, result: &str) -> TraceEvent {
+    fact(index, 2, answer(name, number, result))
 }
 
-fn answer(name: &str, number: u64, word: &str) -> Fact {
+fn answer(name: &str, number: u64, result: &str) -> Fact {
     Fact::Answered {
         plan: PlanId(1),
         node: node(name),
         generation: generation(number),
-        answer: word.to_owned(),
+        answer: result.to_owned(),
         detail: None,
         database: Database::default(),
     }
 }
 
-pub fn process(name: &str, started_ms: u64, ended_ms: Option<u64>, sha256: &str) -> Line {
-    Line::Process(Process {
+pub fn process(name: &str, started_ms: u64, ended_ms: Option<u64>, sha256: &str) -> TraceEvent {
+    TraceEvent::Process(Process {
         database: name.to_owned(),
         pid: 1,
         started_ms,
@@ -196,16 +209,16 @@ pub fn process(name: &str, started_ms: u64, ended_ms: Option<u64>, sha256: &str)
     })
 }
 
-pub fn health(at_ms: u64, name: &str, version: Option<&str>) -> Line {
-    Line::Health {
+pub fn health(at_ms: u64, name: &str, version: Option<&str>) -> TraceEvent {
+    TraceEvent::Health {
         at_ms,
         database: name.to_owned(),
         version: version.map(str::to_owned),
     }
 }
 
-pub fn path(at_ms: u64, name: &str, sha256: Option<&str>, mode: u32) -> Line {
-    Line::Path(InstallPath {
+pub fn path(at_ms: u64, name: &str, sha256: Option<&str>, mode: u32) -> TraceEvent {
+    TraceEvent::Path(InstallPath {
         at_ms,
         database: name.to_owned(),
         sha256: sha256.map(str::to_owned),
@@ -216,11 +229,11 @@ pub fn path(at_ms: u64, name: &str, sha256: Option<&str>, mode: u32) -> Line {
 }
 
 /// Returns a fault that lasts from 3 s to 7 s.
-pub fn fault(kind: &str, daemons: &[&str], databases: &[&str]) -> Line {
+pub fn fault(kind: &str, daemons: &[&str], databases: &[&str]) -> TraceEvent {
     let set = |names: &[&str]| -> BTreeSet<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
     };
-    Line::Fault(Fault {
+    TraceEvent::Fault(Fault {
         kind: kind.to_owned(),
         from_ms: 3_000,
         until_ms: 7_000,
@@ -230,8 +243,8 @@ pub fn fault(kind: &str, daemons: &[&str], databases: &[&str]) -> Line {
     })
 }
 
-pub fn rest(at_ms: u64, status: &str) -> Line {
-    Line::Rest(Rest {
+pub fn final_state(at_ms: u64, status: &str) -> TraceEvent {
+    TraceEvent::FinalState(FinalState {
         at_ms,
         plan: PlanId(1).to_string(),
         status: status.to_owned(),
@@ -246,13 +259,13 @@ pub fn rest(at_ms: u64, status: &str) -> Line {
 
 /// Returns a journal fact at log index `index`. An index below 1,000 is timed after all events of
 /// `valid_trace`. A larger one is also used as the time in milliseconds.
-pub fn fact(index: u64, term: u64, fact: Fact) -> Line {
+pub fn fact(index: u64, term: u64, fact: Fact) -> TraceEvent {
     let at_ms = if index < 1_000 { 8_000 + index } else { index };
     at(index, at_ms, term, fact)
 }
 
-fn at(index: u64, at_ms: u64, term: u64, fact: Fact) -> Line {
-    Line::Fact(Written {
+fn at(index: u64, at_ms: u64, term: u64, fact: Fact) -> TraceEvent {
+    TraceEvent::Fact(FactEntry {
         at_ms,
         index,
         ordinal: 0,

@@ -8,15 +8,15 @@ use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::fleet::intent::Evidence;
 use aegis_updates_core::journal::fact::Fact;
 
-use super::of_facts;
-use super::standing::{Standing, seen};
-use crate::tape::Tape;
+use super::check_facts;
+use super::standing::{JournalState, sampled_health};
+use crate::tape::Trace;
 
-pub fn check(tape: &Tape) -> Vec<String> {
-    of_facts(tape, judge)
+pub fn check(trace: &Trace) -> Vec<String> {
+    check_facts(trace, check_fact)
 }
 
-pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
+pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
     let Fact::Granted {
         node,
         goal,
@@ -43,19 +43,19 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
     }
     // Rolling back an unhealthy node does not require other nodes to be healthy.
     if goal == "update" || (*first && own != Some(false)) {
-        return enough_stay(before, node, evidence);
+        return check_min_available(before, node, evidence);
     }
     Ok(())
 }
 
 /// Checks that enough databases other than `node` are healthy and hold no slot.
-pub fn enough_stay(
-    before: &Standing,
+pub fn check_min_available(
+    before: &JournalState,
     node: &NodeName,
     evidence: &[Evidence],
 ) -> Result<(), String> {
     let others = before.members().filter(|(name, other)| {
-        *name != node && other.slot.is_none() && seen(evidence, name) == Some(true)
+        *name != node && other.slot.is_none() && sampled_health(evidence, name) == Some(true)
     });
     let (healthy, needed) = (others.count(), before.healthy_min());
     if healthy >= needed {
@@ -70,35 +70,45 @@ pub fn enough_stay(
 mod tests {
     use aegis_updates_core::base::ids::MemberId;
 
-    use super::super::fabricated::{all_healthy, fact, good, granted, seen};
+    use super::super::fabricated::{all_healthy, fact, granted, health_sample, valid_trace};
     use super::*;
 
     #[test]
-    fn a_take_that_leaves_too_few_is_found() {
-        let mut tape = good();
-        assert_eq!(check(&tape), Vec::<String>::new());
-        let evidence = vec![seen("n1", true), seen("n2", false), seen("n3", false)];
-        tape.lines.push(granted(50, "n1", 9, "update", evidence));
-        assert!(check(&tape)[0].contains("healthy others"));
+    fn detects_grant_with_too_few_healthy_nodes() {
+        let mut trace = valid_trace();
+        assert_eq!(check(&trace), Vec::<String>::new());
+        let evidence = vec![
+            health_sample("n1", true),
+            health_sample("n2", false),
+            health_sample("n3", false),
+        ];
+        trace.events.push(granted(50, "n1", 9, "update", evidence));
+        assert!(check(&trace)[0].contains("healthy others"));
     }
 
     #[test]
-    fn two_slots_of_nodes_that_served_are_found() {
-        let mut tape = good();
-        let all = || vec![seen("n1", true), seen("n2", true), seen("n3", true)];
-        tape.lines.push(granted(50, "n1", 9, "update", all()));
-        assert_eq!(check(&tape), Vec::<String>::new());
-        tape.lines.push(granted(51, "n2", 9, "update", all()));
-        assert!(check(&tape).iter().any(|found| found.contains("slots")));
+    fn detects_too_many_slots() {
+        let mut trace = valid_trace();
+        let all = || {
+            vec![
+                health_sample("n1", true),
+                health_sample("n2", true),
+                health_sample("n3", true),
+            ]
+        };
+        trace.events.push(granted(50, "n1", 9, "update", all()));
+        assert_eq!(check(&trace), Vec::<String>::new());
+        trace.events.push(granted(51, "n2", 9, "update", all()));
+        assert!(check(&trace).iter().any(|found| found.contains("slots")));
     }
 
     #[test]
-    fn what_is_enough_follows_the_members() {
+    fn minimum_follows_membership_changes() {
         let with = |change: Fact, evidence| {
-            let mut tape = good();
-            tape.lines.push(fact(49, 2, change));
-            tape.lines.push(granted(50, "n1", 9, "update", evidence));
-            check(&tape)
+            let mut trace = valid_trace();
+            trace.events.push(fact(49, 2, change));
+            trace.events.push(granted(50, "n1", 9, "update", evidence));
+            check(&trace)
         };
         let joined = Fact::NodeJoined {
             node: "n4".parse().unwrap(),
@@ -109,23 +119,24 @@ mod tests {
         let removed = || Fact::NodeRemoved {
             node: "n3".parse().unwrap(),
         };
-        let both = vec![seen("n1", true), seen("n2", true)];
+        let both = vec![health_sample("n1", true), health_sample("n2", true)];
         assert_eq!(with(removed(), both), Vec::<String>::new());
-        let one = vec![seen("n1", true), seen("n2", false)];
+        let one = vec![health_sample("n1", true), health_sample("n2", false)];
         assert_eq!(with(removed(), one).len(), 1);
     }
 
     #[test]
-    fn a_removed_node_holds_no_slot() {
-        let mut tape = good();
-        tape.lines
+    fn removed_node_holds_no_slot() {
+        let mut trace = valid_trace();
+        trace
+            .events
             .push(granted(50, "n3", 9, "update", all_healthy()));
         let removed = Fact::NodeRemoved {
             node: "n3".parse().unwrap(),
         };
-        tape.lines.push(fact(51, 2, removed));
-        let both = vec![seen("n1", true), seen("n2", true)];
-        tape.lines.push(granted(52, "n1", 9, "update", both));
-        assert_eq!(check(&tape), Vec::<String>::new());
+        trace.events.push(fact(51, 2, removed));
+        let both = vec![health_sample("n1", true), health_sample("n2", true)];
+        trace.events.push(granted(52, "n1", 9, "update", both));
+        assert_eq!(check(&trace), Vec::<String>::new());
     }
 }

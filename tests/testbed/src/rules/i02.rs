@@ -6,24 +6,24 @@
 use aegis_updates_core::fleet::intent::PermitKind;
 use aegis_updates_core::journal::fact::Fact;
 
-use crate::tape::{Process, Tape};
+use crate::tape::{Process, Trace};
 
 /// A database counts as serving if it was healthy this long before it exited. The margin covers the
 /// 50 ms probe interval and slow responses on a busy machine.
-const BEFORE_MS: u64 = 600;
+const SERVING_MARGIN_MS: u64 = 600;
 /// The observer may notice an exit up to this long after the next process has started.
-const SEEN_LATE_MS: u64 = 1_000;
+const EXIT_LAG_MS: u64 = 1_000;
 
-pub fn check(tape: &Tape) -> Vec<String> {
-    let mut down: Vec<(u64, u64, &str)> = tape
+pub fn check(trace: &Trace) -> Vec<String> {
+    let mut down: Vec<(u64, u64, &str)> = trace
         .processes()
-        .filter(|process| by_plan(tape, process))
+        .filter(|process| stopped_by_plan(trace, process))
         .filter_map(|process| {
             let end = process.ended_ms?;
             let name = process.database.as_str();
-            let again = tape.healthy_from(name, end.min(next_start(tape, process, end)));
-            let again = again.unwrap_or(tape.header.to_ms);
-            Some((end, again, name))
+            let recovered_ms = trace.healthy_from(name, end.min(next_start(trace, process, end)));
+            let recovered_ms = recovered_ms.unwrap_or(trace.header.to_ms);
+            Some((end, recovered_ms, name))
         })
         .collect();
     down.sort_unstable();
@@ -35,14 +35,14 @@ pub fn check(tape: &Tape) -> Vec<String> {
             .map(|(.., name)| *name)
             .collect();
         let names: Vec<&str> = names.into_iter().collect();
-        let judged = judge(&names, tape.header.max_unavailable);
-        found.extend(judged.err().map(|why| format!("{why} (at {from})")));
+        let result = check_down_count(&names, trace.header.max_unavailable);
+        found.extend(result.err().map(|why| format!("{why} (at {from})")));
     }
     found
 }
 
 /// Checks the set of nodes that plans have down at one instant against the limit.
-pub fn judge<T: ToString>(down: &[T], allowed: usize) -> Result<(), String> {
+pub fn check_down_count<T: ToString>(down: &[T], allowed: usize) -> Result<(), String> {
     if down.len() <= allowed {
         return Ok(());
     }
@@ -55,11 +55,11 @@ pub fn judge<T: ToString>(down: &[T], allowed: usize) -> Result<(), String> {
 
 /// Returns the start time of the database's next process. On a busy machine, the observer may
 /// notice an exit only after that process has already become healthy.
-fn next_start(tape: &Tape, process: &Process, end: u64) -> u64 {
-    let later = tape.processes().filter(|other| {
+fn next_start(trace: &Trace, process: &Process, end: u64) -> u64 {
+    let later = trace.processes().filter(|other| {
         other.database == process.database
             && other.started_ms > process.started_ms
-            && other.started_ms + SEEN_LATE_MS >= end
+            && other.started_ms + EXIT_LAG_MS >= end
     });
     let starts = later.map(|other| other.started_ms);
     starts.min().unwrap_or(u64::MAX)
@@ -67,59 +67,64 @@ fn next_start(tape: &Tape, process: &Process, end: u64) -> u64 {
 
 /// Returns whether a plan stopped this process: it was serving, its node had received a restart
 /// permit, and no fault affected it.
-fn by_plan(tape: &Tape, process: &Process) -> bool {
+fn stopped_by_plan(trace: &Trace, process: &Process) -> bool {
     let Some(end) = process.ended_ms else {
         return false;
     };
     let name = process.database.as_str();
-    let served = tape
-        .version_at(name, end.saturating_sub(BEFORE_MS))
+    let served = trace
+        .version_at(name, end.saturating_sub(SERVING_MARGIN_MS))
         .is_some();
-    let hurt = tape.faults().any(|fault| {
-        fault.databases.contains(name) && fault.from_ms <= end && end <= fault.until_ms + BEFORE_MS
+    let faulted = trace.faults().any(|fault| {
+        fault.databases.contains(name)
+            && fault.from_ms <= end
+            && end <= fault.until_ms + SERVING_MARGIN_MS
     });
-    let permitted = tape.facts().any(|written| {
-        let second = matches!(&written.fact, Fact::Permitted { node, kind: PermitKind::Restart, .. } if node.as_str() == name);
-        second && written.at_ms <= end && written.at_ms >= process.started_ms
+    let permitted = trace.facts().any(|entry| {
+        let is_restart_permit = matches!(&entry.fact, Fact::Permitted { node, kind: PermitKind::Restart, .. } if node.as_str() == name);
+        is_restart_permit && entry.at_ms <= end && entry.at_ms >= process.started_ms
     });
-    served && !hurt && permitted
+    served && !faulted && permitted
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::fabricated::{good, health, permitted, process};
+    use super::super::fabricated::{health, permitted, process, valid_trace};
     use super::*;
 
     #[test]
-    fn two_that_are_down_by_plan_at_once_are_found() {
-        let mut tape = good();
-        assert_eq!(check(&tape), Vec::<String>::new());
+    fn detects_two_nodes_down_at_once() {
+        let mut trace = valid_trace();
+        assert_eq!(check(&trace), Vec::<String>::new());
         for name in ["n2", "n3"] {
-            tape.lines.push(health(3_000, name, Some("1.0.0")));
-            tape.lines.push(process(name, 2_900, Some(7_000), "old"));
-            tape.lines
+            trace.events.push(health(3_000, name, Some("1.0.0")));
+            trace.events.push(process(name, 2_900, Some(7_000), "old"));
+            trace
+                .events
                 .push(permitted(6_900, name, 7, PermitKind::Restart, 1));
-            tape.lines.push(health(7_010, name, None));
-            tape.lines.push(health(8_000, name, Some("1.1.0")));
+            trace.events.push(health(7_010, name, None));
+            trace.events.push(health(8_000, name, Some("1.1.0")));
         }
-        assert!(check(&tape)[0].contains("together"));
+        assert!(check(&trace)[0].contains("together"));
     }
 
     /// On a loaded machine, an exit can be noticed after the next process is already healthy. The
     /// database must not count as down from then until its next restart.
     #[test]
-    fn an_end_that_is_seen_late_is_no_time_down() {
-        let mut tape = good();
+    fn late_observed_exit_is_not_downtime() {
+        let mut trace = valid_trace();
         for (name, from) in [("n2", 3_000), ("n3", 7_000)] {
-            tape.lines.push(health(from, name, Some("1.0.0")));
-            tape.lines
+            trace.events.push(health(from, name, Some("1.0.0")));
+            trace
+                .events
                 .push(permitted(from + 900, name, 7, PermitKind::Restart, 1));
-            tape.lines.push(health(from + 1_000, name, None));
-            tape.lines.push(health(from + 1_400, name, Some("1.1.0")));
-            tape.lines
+            trace.events.push(health(from + 1_000, name, None));
+            trace.events.push(health(from + 1_400, name, Some("1.1.0")));
+            trace
+                .events
                 .push(process(name, from - 100, Some(from + 1_500), "old"));
-            tape.lines.push(process(name, from + 1_100, None, "new"));
+            trace.events.push(process(name, from + 1_100, None, "new"));
         }
-        assert_eq!(check(&tape), Vec::<String>::new());
+        assert_eq!(check(&trace), Vec::<String>::new());
     }
 }

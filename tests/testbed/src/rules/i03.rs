@@ -7,15 +7,15 @@
 
 use aegis_updates_core::journal::fact::Fact;
 
-use super::of_facts;
-use super::standing::{Standing, seen};
-use crate::tape::Tape;
+use super::check_facts;
+use super::standing::{JournalState, sampled_health};
+use crate::tape::Trace;
 
-pub fn check(tape: &Tape) -> Vec<String> {
-    of_facts(tape, judge)
+pub fn check(trace: &Trace) -> Vec<String> {
+    check_facts(trace, check_fact)
 }
 
-pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
+pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
     let Fact::Granted {
         plan,
         node,
@@ -26,19 +26,19 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
     else {
         return Ok(());
     };
-    if goal != "update" || before.past_outsiders.contains(plan) {
+    if goal != "update" || before.outsiders_overridden.contains(plan) {
         return Ok(());
     }
-    let is_sick = seen(evidence, node) == Some(false);
+    let is_unhealthy = sampled_health(evidence, node) == Some(false);
     for (name, other) in before.members() {
-        let part = other.part.filter(|(of, _)| of == plan);
+        let part = other.plan_membership.filter(|(of, _)| of == plan);
         let is_skipped = part.is_some_and(|(_, skipped)| skipped);
         if name == node || other.slot.is_some() || is_skipped {
             continue;
         }
-        match seen(evidence, name) {
+        match sampled_health(evidence, name) {
             Some(true) => {}
-            Some(false) if is_sick && part.is_some() => {}
+            Some(false) if is_unhealthy && part.is_some() => {}
             Some(false) => return Err(format!("{node} was taken while {name} was unhealthy")),
             None => return Err(format!("{node} was taken while {name} was unknown")),
         }
@@ -50,28 +50,35 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
 mod tests {
     use aegis_updates_core::base::ids::MemberId;
 
-    use super::super::fabricated::{all_healthy, fact, good, granted, seen};
+    use super::super::fabricated::{all_healthy, fact, granted, health_sample, valid_trace};
     use super::*;
 
     #[test]
-    fn a_take_beside_a_sick_or_unknown_node_is_found() {
-        for (evidence, word) in [
-            (vec![seen("n1", true), seen("n2", true)], "n3 was unknown"),
+    fn detects_grant_with_unhealthy_or_unknown_node() {
+        for (evidence, message) in [
             (
-                vec![seen("n1", true), seen("n2", false), seen("n3", true)],
+                vec![health_sample("n1", true), health_sample("n2", true)],
+                "n3 was unknown",
+            ),
+            (
+                vec![
+                    health_sample("n1", true),
+                    health_sample("n2", false),
+                    health_sample("n3", true),
+                ],
                 "n2 was unhealthy",
             ),
         ] {
-            let mut tape = good();
-            assert_eq!(check(&tape), Vec::<String>::new());
-            tape.lines.push(granted(50, "n1", 9, "update", evidence));
-            assert!(check(&tape)[0].contains(word), "{word}");
+            let mut trace = valid_trace();
+            assert_eq!(check(&trace), Vec::<String>::new());
+            trace.events.push(granted(50, "n1", 9, "update", evidence));
+            assert!(check(&trace)[0].contains(message), "{message}");
         }
     }
 
     #[test]
-    fn a_take_beside_an_unknown_node_that_joined_is_found_until_it_is_removed() {
-        let mut tape = good();
+    fn unknown_new_member_blocks_grants_until_removed() {
+        let mut trace = valid_trace();
         let joined = Fact::NodeJoined {
             node: "n4".parse().unwrap(),
             member: MemberId(4),
@@ -79,16 +86,18 @@ mod tests {
         let removed = Fact::NodeRemoved {
             node: "n4".parse().unwrap(),
         };
-        tape.lines.push(fact(49, 2, joined));
-        tape.lines
+        trace.events.push(fact(49, 2, joined));
+        trace
+            .events
             .push(granted(50, "n1", 9, "update", all_healthy()));
         assert_eq!(
-            check(&tape),
+            check(&trace),
             ["n1 was taken while n4 was unknown (entry 50)"]
         );
-        tape.lines.push(fact(51, 2, removed));
-        tape.lines
+        trace.events.push(fact(51, 2, removed));
+        trace
+            .events
             .push(granted(52, "n1", 10, "update", all_healthy()));
-        assert_eq!(check(&tape).len(), 1);
+        assert_eq!(check(&trace).len(), 1);
     }
 }

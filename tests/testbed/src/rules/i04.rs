@@ -7,15 +7,15 @@
 use aegis_updates_core::fleet::intent::PermitKind;
 use aegis_updates_core::journal::fact::Fact;
 
-use super::of_facts;
-use super::standing::Standing;
-use crate::tape::Tape;
+use super::check_facts;
+use super::standing::JournalState;
+use crate::tape::Trace;
 
-pub fn check(tape: &Tape) -> Vec<String> {
-    of_facts(tape, judge)
+pub fn check(trace: &Trace) -> Vec<String> {
+    check_facts(trace, check_fact)
 }
 
-pub fn judge(before: &Standing, term: u64, fact: &Fact) -> Result<(), String> {
+pub fn check_fact(before: &JournalState, term: u64, fact: &Fact) -> Result<(), String> {
     match fact {
         Fact::Granted {
             node,
@@ -24,9 +24,9 @@ pub fn judge(before: &Standing, term: u64, fact: &Fact) -> Result<(), String> {
             ..
         } => {
             let member = before.nodes.get(node).and_then(|node| node.member);
-            let excused = before.handoff_failed_in == Some(term)
+            let exempt = before.handoff_failed_in == Some(term)
                 || before.voters.is_some_and(|voters| voters <= 1);
-            if member == Some(*leader) && !excused {
+            if member == Some(*leader) && !exempt {
                 return Err(format!("{node} led term {term} and was taken first"));
             }
             Ok(())
@@ -51,23 +51,26 @@ pub fn judge(before: &Standing, term: u64, fact: &Fact) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fabricated::{all_healthy, good, granted, permitted, taken_by};
+    use super::super::fabricated::{all_healthy, granted, permitted, valid_trace, with_leader};
     use super::*;
 
     #[test]
-    fn the_leaders_own_node_taken_first_is_found() {
-        let mut tape = good();
-        assert_eq!(check(&tape), Vec::<String>::new());
-        tape.lines
-            .push(taken_by(1, granted(50, "n1", 9, "update", all_healthy())));
-        assert!(check(&tape)[0].contains("taken first"));
+    fn detects_grant_to_leader() {
+        let mut trace = valid_trace();
+        assert_eq!(check(&trace), Vec::<String>::new());
+        trace.events.push(with_leader(
+            1,
+            granted(50, "n1", 9, "update", all_healthy()),
+        ));
+        assert!(check(&trace)[0].contains("taken first"));
     }
 
     #[test]
-    fn a_first_begin_in_another_term_is_found() {
-        let mut tape = good();
-        tape.lines
+    fn detects_drain_permit_in_another_term() {
+        let mut trace = valid_trace();
+        trace
+            .events
             .push(permitted(60, "n2", 99, PermitKind::Drain, 1));
-        assert!(check(&tape)[0].contains("began in term"));
+        assert!(check(&trace)[0].contains("began in term"));
     }
 }

@@ -7,43 +7,47 @@ use std::fmt::Display;
 
 use aegis_updates_core::journal::fact::Fact;
 
-use crate::tape::{Plan, Process, Tape};
+use crate::tape::{Plan, Process, Trace};
 
 /// A process that lived for less than this may have exited before it could be hashed.
-const LIFE_MS: u64 = 1_000;
+const MIN_LIFETIME_MS: u64 = 1_000;
 /// The tolerated skew between the journal's clock and the observer's.
 const SLACK_MS: u64 = 200;
 
-pub fn check(tape: &Tape) -> Vec<String> {
-    tape.processes()
+pub fn check(trace: &Trace) -> Vec<String> {
+    trace
+        .processes()
         .filter_map(|process| {
             let name = &process.database;
             let Some(sha256) = &process.sha256 else {
-                let end = process.ended_ms.unwrap_or(tape.header.to_ms);
-                return (end.saturating_sub(process.started_ms) > LIFE_MS)
+                let end = process.ended_ms.unwrap_or(trace.header.to_ms);
+                return (end.saturating_sub(process.started_ms) > MIN_LIFETIME_MS)
                     .then(|| format!("{name} ran an unknown binary (pid {})", process.pid));
             };
-            let staged = tape.plans().filter(|plan| is_staged(tape, process, plan));
-            let judged = judge(
+            let staged = trace.plans().filter(|plan| is_staged(trace, process, plan));
+            let result = check_started_binary(
                 sha256.as_str(),
-                tape.header.installed.as_str(),
+                trace.header.installed.as_str(),
                 &staged.map(|plan| plan.sha256.as_str()).collect(),
-                &kept(tape, name).iter().map(String::as_str).collect(),
+                &rollback_targets(trace, name)
+                    .iter()
+                    .map(String::as_str)
+                    .collect(),
             );
-            let why = judged.err()?;
+            let why = result.err()?;
             Some(format!("{name} (pid {}): {why}", process.pid))
         })
         .collect()
 }
 
 /// Checks that `started` is the initial binary, a staged one or a rollback target.
-pub fn judge<T: Ord + Display>(
+pub fn check_started_binary<T: Ord + Display>(
     started: T,
-    first: T,
+    initial: T,
     staged: &BTreeSet<T>,
-    kept: &BTreeSet<T>,
+    rollback_targets: &BTreeSet<T>,
 ) -> Result<(), String> {
-    if started == first || staged.contains(&started) || kept.contains(&started) {
+    if started == initial || staged.contains(&started) || rollback_targets.contains(&started) {
         return Ok(());
     }
     Err(format!(
@@ -52,8 +56,8 @@ pub fn judge<T: Ord + Display>(
 }
 
 /// Returns the digests of the rollback targets in a node's preflight reports.
-fn kept(tape: &Tape, name: &str) -> BTreeSet<String> {
-    let targets = tape.all_facts().filter_map(|written| match &written.fact {
+fn rollback_targets(trace: &Trace, name: &str) -> BTreeSet<String> {
+    let targets = trace.all_facts().filter_map(|entry| match &entry.fact {
         Fact::Preflight {
             node,
             rollback_target,
@@ -65,15 +69,15 @@ fn kept(tape: &Tape, name: &str) -> BTreeSet<String> {
 }
 
 /// Returns whether the plan marked the node as `Staged` before the process started.
-fn is_staged(tape: &Tape, process: &Process, plan: &Plan) -> bool {
-    tape.all_facts().any(|written| match &written.fact {
+fn is_staged(trace: &Trace, process: &Process, plan: &Plan) -> bool {
+    trace.all_facts().any(|entry| match &entry.fact {
         Fact::NodeStatus {
             plan: of, node, to, ..
         } => {
             of.to_string() == plan.id
                 && node.as_str() == process.database
                 && to == "Staged"
-                && written.at_ms <= process.started_ms + SLACK_MS
+                && entry.at_ms <= process.started_ms + SLACK_MS
         }
         _ => false,
     })
@@ -81,21 +85,21 @@ fn is_staged(tape: &Tape, process: &Process, plan: &Plan) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fabricated::{good, process};
+    use super::super::fabricated::{process, valid_trace};
     use super::*;
 
     #[test]
-    fn bytes_that_nobody_verified_are_found() {
-        let mut tape = good();
-        assert_eq!(check(&tape), Vec::<String>::new());
-        tape.lines.push(process("n1", 4_000, None, "other"));
-        assert!(check(&tape)[0].contains("neither verified nor kept"));
+    fn detects_unverified_binary() {
+        let mut trace = valid_trace();
+        assert_eq!(check(&trace), Vec::<String>::new());
+        trace.events.push(process("n1", 4_000, None, "other"));
+        assert!(check(&trace)[0].contains("neither verified nor kept"));
     }
 
     #[test]
-    fn a_release_that_runs_before_it_was_staged_is_found() {
-        let mut tape = good();
-        tape.lines.push(process("n3", 1_500, None, "new"));
-        assert!(check(&tape)[0].contains("new was started"));
+    fn detects_release_started_before_staging() {
+        let mut trace = valid_trace();
+        trace.events.push(process("n3", 1_500, None, "new"));
+        assert!(check(&trace)[0].contains("new was started"));
     }
 }

@@ -9,21 +9,21 @@ use std::collections::BTreeMap;
 use aegis_updates_core::base::ids::Generation;
 use aegis_updates_core::journal::fact::Fact;
 
-use super::of_facts;
-use super::standing::Standing;
-use crate::tape::{Line, Process, Tape};
+use super::check_facts;
+use super::standing::JournalState;
+use crate::tape::{Process, Trace, TraceEvent};
 
 /// The kernel reports a start time to within 10 ms, and an exit is noticed only at the observer's
 /// next check.
 const SLACK_MS: u64 = 50;
 
-pub fn check(tape: &Tape) -> Vec<String> {
-    let mut found = overlaps(tape);
-    found.extend(of_facts(tape, judge));
+pub fn check(trace: &Trace) -> Vec<String> {
+    let mut found = overlapping_processes(trace);
+    found.extend(check_facts(trace, check_fact));
     found
 }
 
-pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
+pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
     let (node, generation) = match fact {
         Fact::Granted {
             node, generation, ..
@@ -41,12 +41,13 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
         _ => return Ok(()),
     };
     let known = before.nodes.get(node).map(|node| node.newest);
-    acts(generation, known.unwrap_or_default(), None).map_err(|why| format!("{node}: {why}"))
+    check_action_start(generation, known.unwrap_or_default(), None)
+        .map_err(|why| format!("{node}: {why}"))
 }
 
 /// Checks that an action for `generation` may start. `newest` is the newest generation that has
 /// acted on the host, and `running` is the action in progress, if any.
-pub fn acts(
+pub fn check_action_start(
     generation: Generation,
     newest: Generation,
     running: Option<u64>,
@@ -62,14 +63,14 @@ pub fn acts(
     Ok(())
 }
 
-fn overlaps(tape: &Tape) -> Vec<String> {
-    let gap_ms = tape.lines.iter().find_map(|line| match line {
-        Line::Gap { ms } => Some(*ms),
+fn overlapping_processes(trace: &Trace) -> Vec<String> {
+    let gap_ms = trace.events.iter().find_map(|line| match line {
+        TraceEvent::Gap { ms } => Some(*ms),
         _ => None,
     });
     let slack_ms = gap_ms.unwrap_or_default() + SLACK_MS;
     let mut by_database: BTreeMap<&str, Vec<&Process>> = BTreeMap::new();
-    for process in tape.processes() {
+    for process in trace.processes() {
         let of = by_database.entry(&process.database).or_default();
         of.push(process);
     }
@@ -94,35 +95,40 @@ fn overlaps(tape: &Tape) -> Vec<String> {
 mod tests {
     use aegis_updates_core::fleet::intent::PermitKind;
 
-    use super::super::fabricated::{all_healthy, good, granted, permitted, process};
+    use super::super::fabricated::{all_healthy, granted, permitted, process, valid_trace};
     use super::*;
 
     #[test]
-    fn two_processes_on_one_directory_are_found() {
-        let mut tape = good();
-        assert_eq!(check(&tape), Vec::<String>::new());
-        tape.lines.push(process("n2", 4_000, None, "old"));
-        assert!(check(&tape)[0].contains("lived together"));
+    fn detects_two_processes_on_one_directory() {
+        let mut trace = valid_trace();
+        assert_eq!(check(&trace), Vec::<String>::new());
+        trace.events.push(process("n2", 4_000, None, "old"));
+        assert!(check(&trace)[0].contains("lived together"));
     }
 
     #[test]
-    fn an_older_generation_that_acts_is_found() {
-        let mut tape = good();
-        tape.lines
+    fn detects_action_by_older_generation() {
+        let mut trace = valid_trace();
+        trace
+            .events
             .push(granted(50, "n2", 9, "update", all_healthy()));
-        tape.lines
+        trace
+            .events
             .push(permitted(51, "n2", 8, PermitKind::Restart, 3));
-        assert!(check(&tape)[0].contains("acts after"));
+        assert!(check(&trace)[0].contains("acts after"));
     }
 
     #[test]
-    fn an_effect_beside_another_is_found() {
+    fn detects_stale_or_concurrent_action() {
         let generation = |number| Generation {
             incarnation: 1,
             number,
         };
-        assert_eq!(acts(generation(2), generation(2), None), Ok(()));
-        assert!(acts(generation(1), generation(2), None).is_err());
-        assert!(acts(generation(3), generation(2), Some(7)).is_err());
+        assert_eq!(
+            check_action_start(generation(2), generation(2), None),
+            Ok(())
+        );
+        assert!(check_action_start(generation(1), generation(2), None).is_err());
+        assert!(check_action_start(generation(3), generation(2), Some(7)).is_err());
     }
 }

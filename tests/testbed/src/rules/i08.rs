@@ -9,20 +9,24 @@ use std::collections::BTreeMap;
 use aegis_updates_core::base::ids::{Generation, NodeName};
 use aegis_updates_core::journal::fact::Fact;
 
-use super::of_facts;
-use super::standing::Standing;
-use crate::tape::{Tape, Written};
+use super::check_facts;
+use super::standing::JournalState;
+use crate::tape::{FactEntry, Trace};
 
 /// The tolerated skew between the journal's clock and the observer's.
 const SLACK_MS: u64 = 200;
 
-pub fn check(tape: &Tape) -> Vec<String> {
-    let mut found = of_facts(tape, judge);
-    found.extend(tape.all_facts().filter_map(|written| starts(tape, written)));
+pub fn check(trace: &Trace) -> Vec<String> {
+    let mut found = check_facts(trace, check_fact);
+    found.extend(
+        trace
+            .all_facts()
+            .filter_map(|entry| check_start_count(trace, entry)),
+    );
     found
 }
 
-pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
+pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
     match fact {
         Fact::Granted {
             node, generation, ..
@@ -51,7 +55,7 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
             node, generation, ..
         } => {
             let known = before.nodes.get(node);
-            if known.is_some_and(|node| node.newest == *generation && node.answered) {
+            if known.is_some_and(|node| node.newest == *generation && node.has_result) {
                 return Err(format!("{node} reported a result for {generation} twice"));
             }
             Ok(())
@@ -61,27 +65,32 @@ pub fn judge(before: &Standing, _term: u64, fact: &Fact) -> Result<(), String> {
 }
 
 /// Checks that no node's generation is lower than the one in `seen`, and updates `seen`.
-pub fn grow<'a>(
+pub fn check_generations_increase<'a>(
     seen: &mut BTreeMap<NodeName, Generation>,
     nodes: impl Iterator<Item = (&'a NodeName, Generation)>,
 ) -> Result<(), String> {
-    let mut fallen = Ok(());
+    let mut result = Ok(());
     for (name, generation) in nodes {
         let known = seen.entry(name.clone()).or_default();
         if generation < *known {
-            fallen = Err(format!(
+            result = Err(format!(
                 "the generation of {name} decreased from {known} to {generation}"
             ));
         }
         *known = generation;
     }
-    fallen
+    result
 }
 
 /// Checks that an action took effect at most `allowed` times in one generation. An isolated host is
 /// allowed one more, because it may restore its database on its own.
-pub fn once(what: &str, times: u32, allowed: u32, alone: bool) -> Result<(), String> {
-    if times <= allowed + u32::from(alone) {
+pub fn check_effect_count(
+    what: &str,
+    times: u32,
+    allowed: u32,
+    isolated: bool,
+) -> Result<(), String> {
+    if times <= allowed + u32::from(isolated) {
         return Ok(());
     }
     Err(format!(
@@ -91,7 +100,7 @@ pub fn once(what: &str, times: u32, allowed: u32, alone: bool) -> Result<(), Str
 
 /// Checks that at most one process started between the grant of an update and the host's `updated`
 /// result.
-fn starts(tape: &Tape, answered: &Written) -> Option<String> {
+fn check_start_count(trace: &Trace, answered: &FactEntry) -> Option<String> {
     let Fact::Answered {
         plan,
         node,
@@ -103,63 +112,67 @@ fn starts(tape: &Tape, answered: &Written) -> Option<String> {
         return None;
     };
     let plan = plan.to_string();
-    let sound = tape.plans().any(|of| of.id == plan && of.sound);
-    let hurt = tape
+    let sound = trace.plans().any(|of| of.id == plan && of.sound);
+    let faulted = trace
         .faults()
         .any(|fault| fault.databases.contains(node.as_str()) || fault.may_fail_plan);
-    if answer != "updated" || !sound || hurt {
+    if answer != "updated" || !sound || faulted {
         return None;
     }
-    let granted = tape.facts().find(|written| {
-        matches!(&written.fact, Fact::Granted { node: of, generation: number, .. } if (of, number) == (node, generation))
+    let granted = trace.facts().find(|entry| {
+        matches!(&entry.fact, Fact::Granted { node: of, generation: number, .. } if (of, number) == (node, generation))
     });
     let from_ms = granted?.at_ms + SLACK_MS;
-    let within = tape.processes().filter(|process| {
+    let within = trace.processes().filter(|process| {
         process.database == node.as_str()
             && (from_ms..=answered.at_ms).contains(&process.started_ms)
     });
     let count = u32::try_from(within.count()).unwrap_or(u32::MAX);
-    once(&format!("a start of {node} by {plan}"), count, 1, false).err()
+    check_effect_count(&format!("a start of {node} by {plan}"), count, 1, false).err()
 }
 
 #[cfg(test)]
 mod tests {
     use aegis_updates_core::fleet::intent::PermitKind;
 
-    use super::super::fabricated::{all_healthy, answered, good, granted, permitted, process};
+    use super::super::fabricated::{
+        all_healthy, answered, granted, permitted, process, valid_trace,
+    };
     use super::*;
 
     #[test]
-    fn a_generation_used_or_answered_twice_is_found() {
-        let mut tape = good();
-        assert_eq!(check(&tape), Vec::<String>::new());
-        tape.lines
+    fn detects_repeated_grant_result_and_permit() {
+        let mut trace = valid_trace();
+        assert_eq!(check(&trace), Vec::<String>::new());
+        trace
+            .events
             .push(granted(50, "n2", 1, "update", all_healthy()));
-        tape.lines.push(answered(51, "n2", 1, "updated"));
-        tape.lines
+        trace.events.push(answered(51, "n2", 1, "updated"));
+        trace
+            .events
             .push(permitted(52, "n2", 1, PermitKind::Restart, 1));
-        let found = check(&tape);
+        let found = check(&trace);
         assert!(found.iter().any(|found| found.contains("was taken as")));
         assert!(found.iter().any(|found| found.contains("twice")));
         assert!(found.iter().any(|found| found.contains("attempt")));
     }
 
     #[test]
-    fn a_second_start_for_one_update_is_found() {
-        let mut tape = good();
-        tape.lines.push(process("n2", 3_400, Some(3_450), "new"));
-        assert!(check(&tape)[0].contains("a start of n2 by p-1 was done 2 times"));
+    fn detects_second_start_in_one_update() {
+        let mut trace = valid_trace();
+        trace.events.push(process("n2", 3_400, Some(3_450), "new"));
+        assert!(check(&trace)[0].contains("a start of n2 by p-1 was done 2 times"));
     }
 
     #[test]
-    fn a_second_swap_is_found() {
-        assert_eq!(once("swap", 1, 1, false), Ok(()));
-        assert_eq!(once("swap", 2, 1, true), Ok(()));
-        assert!(once("swap", 2, 1, false).is_err());
+    fn detects_second_swap() {
+        assert_eq!(check_effect_count("swap", 1, 1, false), Ok(()));
+        assert_eq!(check_effect_count("swap", 2, 1, true), Ok(()));
+        assert!(check_effect_count("swap", 2, 1, false).is_err());
     }
 
     #[test]
-    fn a_generation_that_falls_is_found() {
+    fn detects_decreasing_generation() {
         let name: NodeName = "n1".parse().unwrap();
         let mut seen = BTreeMap::new();
         let mut now = |number| {
@@ -167,7 +180,7 @@ mod tests {
                 incarnation: 1,
                 number,
             };
-            grow(&mut seen, [(&name, generation)].into_iter())
+            check_generations_increase(&mut seen, [(&name, generation)].into_iter())
         };
         assert_eq!(now(2), Ok(()));
         assert_eq!(now(2), Ok(()));

@@ -3,16 +3,18 @@
 
 use std::collections::BTreeMap;
 
-use crate::tape::{InstallPath, Line, Tape};
+use crate::tape::{InstallPath, Trace, TraceEvent};
 
-pub fn check(tape: &Tape) -> Vec<String> {
+pub fn check(trace: &Trace) -> Vec<String> {
     let mut first: BTreeMap<&str, &InstallPath> = BTreeMap::new();
     let mut found = Vec::new();
-    for line in &tape.lines {
-        let Line::Path(path) = line else { continue };
+    for line in &trace.events {
+        let TraceEvent::Path(path) = line else {
+            continue;
+        };
         let name = path.database.as_str();
         let known = path.sha256.as_ref().is_some_and(|sha256| {
-            *sha256 == tape.header.installed || tape.plans().any(|plan| plan.sha256 == *sha256)
+            *sha256 == trace.header.installed || trace.plans().any(|plan| plan.sha256 == *sha256)
         });
         if !known {
             found.push(format!(
@@ -21,16 +23,23 @@ pub fn check(tape: &Tape) -> Vec<String> {
             ));
             continue;
         }
-        let was = first.entry(name).or_insert(path);
-        let kept = (path.mode, path.owner, path.group) == (was.mode, was.owner, was.group);
-        if !kept {
+        let initial = first.entry(name).or_insert(path);
+        let unchanged =
+            (path.mode, path.owner, path.group) == (initial.mode, initial.owner, initial.group);
+        if !unchanged {
             found.push(format!(
                 "the file of {name} at {} has mode {:o} of {}:{}, it had {:o} of {}:{}",
-                path.at_ms, path.mode, path.owner, path.group, was.mode, was.owner, was.group
+                path.at_ms,
+                path.mode,
+                path.owner,
+                path.group,
+                initial.mode,
+                initial.owner,
+                initial.group
             ));
         }
     }
-    let missing = tape.header.nodes.iter();
+    let missing = trace.header.nodes.iter();
     let missing = missing.filter(|name| !first.contains_key(name.as_str()));
     found.extend(missing.map(|name| format!("nobody looked at the install path of {name}")));
     found
@@ -38,28 +47,29 @@ pub fn check(tape: &Tape) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fabricated::{good, path};
+    use super::super::fabricated::{path, valid_trace};
     use super::*;
 
     #[test]
-    fn another_file_none_at_all_and_another_mode_are_found() {
-        for (sha256, mode, word) in [
+    fn detects_unknown_file_missing_file_and_changed_mode() {
+        for (sha256, mode, message) in [
             (Some("half"), 0o755, "held Some"),
             (None, 0o755, "held None"),
             (Some("new"), 0o4755, "has mode"),
         ] {
-            let mut tape = good();
-            assert_eq!(check(&tape), Vec::<String>::new());
-            tape.lines.push(path(4_000, "n1", sha256, mode));
-            assert!(check(&tape)[0].contains(word), "{word}");
+            let mut trace = valid_trace();
+            assert_eq!(check(&trace), Vec::<String>::new());
+            trace.events.push(path(4_000, "n1", sha256, mode));
+            assert!(check(&trace)[0].contains(message), "{message}");
         }
     }
 
     #[test]
-    fn a_path_that_nobody_looked_at_is_found() {
-        let mut tape = good();
-        tape.lines
-            .retain(|line| !matches!(line, Line::Path(path) if path.database == "n3"));
-        assert!(check(&tape)[0].contains("nobody looked"));
+    fn detects_unobserved_path() {
+        let mut trace = valid_trace();
+        trace
+            .events
+            .retain(|line| !matches!(line, TraceEvent::Path(path) if path.database == "n3"));
+        assert!(check(&trace)[0].contains("nobody looked"));
     }
 }

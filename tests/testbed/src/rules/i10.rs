@@ -6,32 +6,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::tape::{Plan, Rest, Tape};
+use crate::tape::{FinalState, Plan, Trace};
 
-pub fn check(tape: &Tape) -> Vec<String> {
+pub fn check(trace: &Trace) -> Vec<String> {
     let mut found = Vec::new();
-    for rest in tape.rests() {
-        match tape.plans().find(|plan| plan.id == rest.plan) {
-            Some(plan) => found.extend(ended(tape, rest, plan)),
+    for rest in trace.final_states() {
+        match trace.plans().find(|plan| plan.id == rest.plan) {
+            Some(plan) => found.extend(ended(trace, rest, plan)),
             None => found.push(format!("{} is not described in the trace", rest.plan)),
         }
     }
     found
 }
 
-fn ended(tape: &Tape, rest: &Rest, plan: &Plan) -> Vec<String> {
-    let nodes = tape.nodes_of(&rest.plan);
-    let mut running = running_at(tape, rest.at_ms);
+fn ended(trace: &Trace, rest: &FinalState, plan: &Plan) -> Vec<String> {
+    let nodes = trace.nodes_of(&rest.plan);
+    let mut running = running_at(trace, rest.at_ms);
     // Ignore nodes that are not part of the plan.
     running.retain(|name, _| nodes.contains(name));
     let mut found = Vec::new();
     for name in nodes {
         let sha256 = running.get(name).copied();
-        let version = tape.version_at(name, rest.at_ms);
-        let there = sha256 == Some(plan.sha256.as_str());
+        let version = trace.version_at(name, rest.at_ms);
+        let runs_release = sha256 == Some(plan.sha256.as_str());
         let wrong = match rest.status.as_str() {
-            "Completed" => !there || version != Some(plan.version.as_str()),
-            "RolledBack" => there,
+            "Completed" => !runs_release || version != Some(plan.version.as_str()),
+            "RolledBack" => runs_release,
             _ => false,
         };
         if wrong {
@@ -41,10 +41,10 @@ fn ended(tape: &Tape, rest: &Rest, plan: &Plan) -> Vec<String> {
             ));
         }
     }
-    let kinds: BTreeSet<&str> = running.values().copied().collect();
+    let digests: BTreeSet<&str> = running.values().copied().collect();
     let ended_mixed = ["Failed", "Cancelled"].contains(&rest.status.as_str());
     let is_final = ended_mixed || ["Completed", "RolledBack"].contains(&rest.status.as_str());
-    if is_final && kinds.len() > 1 && !(ended_mixed && rest.mixed && rest.next > 0) {
+    if is_final && digests.len() > 1 && !(ended_mixed && rest.mixed && rest.next > 0) {
         found.push(format!(
             "{} is {} on a mixed cluster, but reported mixed={} and {} next steps",
             plan.id, rest.status, rest.mixed, rest.next
@@ -53,8 +53,8 @@ fn ended(tape: &Tape, rest: &Rest, plan: &Plan) -> Vec<String> {
     found
 }
 
-fn running_at(tape: &Tape, at_ms: u64) -> BTreeMap<&str, &str> {
-    let alive = tape.processes().filter(|process| {
+fn running_at(trace: &Trace, at_ms: u64) -> BTreeMap<&str, &str> {
+    let alive = trace.processes().filter(|process| {
         process.started_ms <= at_ms && process.ended_ms.is_none_or(|end| end > at_ms)
     });
     alive
@@ -67,17 +67,17 @@ mod tests {
     use aegis_updates_core::base::ids::PlanId;
     use aegis_updates_core::journal::fact::Fact;
 
-    use super::super::fabricated::{fact, good, rest};
+    use super::super::fabricated::{fact, final_state, valid_trace};
     use super::*;
-    use crate::tape::Line;
+    use crate::tape::TraceEvent;
 
     #[test]
-    fn an_end_that_is_not_what_runs_is_found() {
-        let tape = good();
-        assert_eq!(check(&tape), Vec::<String>::new());
-        let mut other = good();
-        for line in &mut other.lines {
-            if let Line::Process(process) = line
+    fn detects_completed_plan_with_old_binary() {
+        let trace = valid_trace();
+        assert_eq!(check(&trace), Vec::<String>::new());
+        let mut other = valid_trace();
+        for line in &mut other.events {
+            if let TraceEvent::Process(process) = line
                 && process.database == "n3"
             {
                 process.sha256 = Some("old".to_owned());
@@ -89,29 +89,29 @@ mod tests {
     }
 
     #[test]
-    fn a_rollback_that_left_the_release_is_found() {
-        let mut tape = good();
-        tape.lines.push(rest(8_000, "RolledBack"));
-        assert!(check(&tape)[0].contains("RolledBack and n1 runs"));
+    fn detects_rolled_back_plan_with_new_binary() {
+        let mut trace = valid_trace();
+        trace.events.push(final_state(8_000, "RolledBack"));
+        assert!(check(&trace)[0].contains("RolledBack and n1 runs"));
     }
 
     #[test]
-    fn an_old_version_that_answers_is_found() {
-        let mut tape = good();
-        for line in &mut tape.lines {
-            if let Line::Health { version, .. } = line {
+    fn detects_completed_plan_with_old_version() {
+        let mut trace = valid_trace();
+        for line in &mut trace.events {
+            if let TraceEvent::Health { version, .. } = line {
                 *version = version.as_ref().map(|_| "1.0.0".to_owned());
             }
         }
-        assert_eq!(check(&tape).len(), 3);
+        assert_eq!(check(&trace).len(), 3);
     }
 
     #[test]
-    fn only_a_node_that_is_removed_before_the_end_is_no_affair_of_the_plan() {
+    fn ignores_only_nodes_removed_before_plan_ends() {
         let on_old = |removed: u64, ended: u64| {
-            let mut tape = good();
-            for line in &mut tape.lines {
-                if let Line::Process(process) = line
+            let mut trace = valid_trace();
+            for line in &mut trace.events {
+                if let TraceEvent::Process(process) = line
                     && process.database == "n3"
                 {
                     process.sha256 = Some("old".to_owned());
@@ -127,8 +127,8 @@ mod tests {
             let mut facts = vec![(removed, Fact::NodeRemoved { node }), (ended, end)];
             facts.sort_by_key(|(index, _)| *index);
             let lines = facts.into_iter().map(|(index, of)| fact(index, 2, of));
-            tape.lines.extend(lines);
-            check(&tape)
+            trace.events.extend(lines);
+            check(&trace)
         };
         assert_eq!(on_old(60, 61), Vec::<String>::new());
         assert_eq!(on_old(62, 61).len(), 2);

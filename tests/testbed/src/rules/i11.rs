@@ -1,30 +1,30 @@
 //! I11: once faults stop, every plan ends or waits for an operator within its deadline, and no node
 //! with a healthy database stays drained.
 
-use crate::tape::Tape;
+use crate::tape::Trace;
 
-const RESTING: [&str; 5] = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
+const SETTLED_STATUSES: [&str; 5] = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
 
-pub fn check(tape: &Tape) -> Vec<String> {
+pub fn check(trace: &Trace) -> Vec<String> {
     let mut found = Vec::new();
-    for plan in tape.plans() {
-        if !tape.rests().any(|rest| rest.plan == plan.id) {
+    for plan in trace.plans() {
+        if !trace.final_states().any(|rest| rest.plan == plan.id) {
             found.push(format!("{} never came to rest", plan.id));
         }
     }
-    for rest in tape.rests() {
-        if !RESTING.contains(&rest.status.as_str()) {
+    for rest in trace.final_states() {
+        if !SETTLED_STATUSES.contains(&rest.status.as_str()) {
             found.push(format!("{} is still {}", rest.plan, rest.status));
         }
-        let before = tape.faults().filter(|fault| fault.from_ms <= rest.at_ms);
+        let before = trace.faults().filter(|fault| fault.from_ms <= rest.at_ms);
         let last = before.map(|fault| fault.until_ms).max();
-        let since = last.unwrap_or_default().max(tape.header.from_ms);
-        let took = rest.at_ms.saturating_sub(since);
-        if took > tape.header.rest_within_ms {
-            found.push(format!("{} came to rest after {took} ms", rest.plan));
+        let since = last.unwrap_or_default().max(trace.header.from_ms);
+        let elapsed_ms = rest.at_ms.saturating_sub(since);
+        if elapsed_ms > trace.header.rest_within_ms {
+            found.push(format!("{} came to rest after {elapsed_ms} ms", rest.plan));
         }
         for (name, ready) in &rest.ready {
-            if !ready && tape.version_at(name, rest.at_ms).is_some() {
+            if !ready && trace.version_at(name, rest.at_ms).is_some() {
                 found.push(format!("{name} is healthy and left out of traffic"));
             }
         }
@@ -34,32 +34,33 @@ pub fn check(tape: &Tape) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fabricated::{good, rest};
+    use super::super::fabricated::{final_state, valid_trace};
     use super::*;
-    use crate::tape::Line;
+    use crate::tape::TraceEvent;
 
     #[test]
-    fn a_plan_that_does_not_rest_or_too_late_is_found() {
-        assert_eq!(check(&good()), Vec::<String>::new());
-        let mut none = good();
-        none.lines.retain(|line| !matches!(line, Line::Rest(_)));
+    fn detects_unfinished_or_late_plan() {
+        assert_eq!(check(&valid_trace()), Vec::<String>::new());
+        let mut none = valid_trace();
+        none.events
+            .retain(|line| !matches!(line, TraceEvent::FinalState(_)));
         assert!(check(&none)[0].contains("never came to rest"));
-        let mut moving = good();
-        moving.lines.push(rest(8_000, "InProgress"));
+        let mut moving = valid_trace();
+        moving.events.push(final_state(8_000, "InProgress"));
         assert!(check(&moving)[0].contains("still InProgress"));
-        let mut late = good();
-        late.lines.push(rest(1_000_000, "Completed"));
+        let mut late = valid_trace();
+        late.events.push(final_state(1_000_000, "Completed"));
         assert!(check(&late)[0].contains("after 999000 ms"));
     }
 
     #[test]
-    fn a_node_that_is_left_drained_is_found() {
-        let mut tape = good();
-        for line in &mut tape.lines {
-            if let Line::Rest(rest) = line {
+    fn detects_node_left_drained() {
+        let mut trace = valid_trace();
+        for line in &mut trace.events {
+            if let TraceEvent::FinalState(rest) = line {
                 rest.ready.insert("n2".to_owned(), false);
             }
         }
-        assert!(check(&tape)[0].contains("left out of traffic"));
+        assert!(check(&trace)[0].contains("left out of traffic"));
     }
 }

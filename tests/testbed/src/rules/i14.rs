@@ -5,7 +5,12 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
 
 /// Compares a member's `digest` with the `known` digest of another member at the same index.
-pub fn judge(member: MemberId, index: usize, known: Digest, digest: Digest) -> Result<(), String> {
+pub fn check_digests_match(
+    member: MemberId,
+    index: usize,
+    known: Digest,
+    digest: Digest,
+) -> Result<(), String> {
     if known == digest {
         return Ok(());
     }
@@ -21,9 +26,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_that_differs_is_caught() {
+    fn detects_diverged_member() {
         let (one, other) = (Digest::of(b"one"), Digest::of(b"other"));
-        assert_eq!(judge(MemberId(1), 16, one, one), Ok(()));
-        assert!(judge(MemberId(1), 16, one, other).is_err());
+        assert_eq!(check_digests_match(MemberId(1), 16, one, one), Ok(()));
+        assert!(check_digests_match(MemberId(1), 16, one, other).is_err());
     }
 }

@@ -10,13 +10,13 @@ use aegis_updates_core::base::base64::Base64;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::releases::certificate::is_by;
+use aegis_updates_core::releases::certificate::verify_signature;
 
-use crate::tape::Tape;
+use crate::tape::Trace;
 
 /// The approval requirements, approver keys and approvals at one position in the journal.
 #[derive(Default)]
-struct Known<'a> {
+struct ApprovalState<'a> {
     needed: usize,
     keys: BTreeMap<&'a str, &'a Base64>,
     scopes: BTreeMap<&'a NodeName, (&'a BTreeSet<NodeName>, &'a BTreeSet<String>)>,
@@ -25,45 +25,45 @@ struct Known<'a> {
     approvals: Vec<&'a Fact>,
 }
 
-pub fn check(tape: &Tape) -> Vec<String> {
-    let (mut known, mut found) = (Known::default(), Vec::new());
-    for written in tape.all_facts() {
-        match &written.fact {
-            Fact::SettingsChanged { approvals, .. } => known.needed = *approvals,
+pub fn check(trace: &Trace) -> Vec<String> {
+    let (mut state, mut found) = (ApprovalState::default(), Vec::new());
+    for entry in trace.all_facts() {
+        match &entry.fact {
+            Fact::SettingsChanged { approvals, .. } => state.needed = *approvals,
             Fact::TokenCreated {
                 id, key: Some(key), ..
-            } => drop(known.keys.insert(id, key)),
-            Fact::TokenRevoked { id } => drop(known.keys.remove(id.as_str())),
+            } => drop(state.keys.insert(id, key)),
+            Fact::TokenRevoked { id } => drop(state.keys.remove(id.as_str())),
             Fact::ScopeKept {
                 scope,
                 nodes,
                 approvers,
                 ..
             } => {
-                known.scopes.insert(scope, (nodes, approvers));
+                state.scopes.insert(scope, (nodes, approvers));
             }
-            Fact::ScopeDropped { scope } => drop(known.scopes.remove(scope)),
+            Fact::ScopeDropped { scope } => drop(state.scopes.remove(scope)),
             Fact::PlanCreated {
                 plan,
                 kind: Some(Kind::Update),
                 ..
             } => {
-                let maker = written.actor.strip_prefix("token ").unwrap_or_default();
-                known.updates.insert(*plan, (maker, 1));
+                let author = entry.actor.strip_prefix("token ").unwrap_or_default();
+                state.updates.insert(*plan, (author, 1));
             }
             Fact::PlanEdited {
                 plan, other_file, ..
             } => {
-                known.updates.entry(*plan).and_modify(|(maker, revision)| {
+                state.updates.entry(*plan).and_modify(|(author, revision)| {
                     *revision += 1;
                     if *other_file {
-                        *maker = written.actor.strip_prefix("token ").unwrap_or_default();
+                        *author = entry.actor.strip_prefix("token ").unwrap_or_default();
                     }
                 });
             }
-            Fact::PlanApproved { .. } => known.approvals.push(&written.fact),
+            Fact::PlanApproved { .. } => state.approvals.push(&entry.fact),
             Fact::PlanStatus { plan, from, to, .. } if from == "Pending" && to == "InProgress" => {
-                found.extend(known.lacks(tape, *plan));
+                found.extend(state.missing_approval(trace, *plan));
             }
             _ => {}
         }
@@ -71,11 +71,11 @@ pub fn check(tape: &Tape) -> Vec<String> {
     found
 }
 
-impl Known<'_> {
+impl ApprovalState<'_> {
     /// Returns a violation if the plan lacks a required approval.
-    fn lacks(&self, tape: &Tape, plan: PlanId) -> Option<String> {
-        let (maker, revision) = *self.updates.get(&plan)?;
-        let described = tape
+    fn missing_approval(&self, trace: &Trace, plan: PlanId) -> Option<String> {
+        let (author, revision) = *self.updates.get(&plan)?;
+        let described = trace
             .plans()
             .find(|described| described.id == plan.to_string());
         let mut signed = vec![format!("plan {plan}"), format!("revision {revision}")];
@@ -91,14 +91,14 @@ impl Known<'_> {
                 return None;
             };
             let key = self.keys.get(by.as_str())?.as_bytes();
-            let is_about_it = signed
+            let matches_plan = signed
                 .iter()
-                .all(|line| statement.lines().any(|said| said == line));
-            let is_good = is_by(key, statement.as_bytes(), signature.as_bytes());
-            (by != maker && is_about_it && is_good).then_some((key, by.as_str()))
+                .all(|line| statement.lines().any(|text| text == line));
+            let is_valid = verify_signature(key, statement.as_bytes(), signature.as_bytes());
+            (by != author && matches_plan && is_valid).then_some((key, by.as_str()))
         });
         let given: BTreeSet<&str> = BTreeMap::from_iter(good).into_values().collect();
-        let about = tape.all_facts().map(|written| written.fact.about());
+        let about = trace.all_facts().map(|entry| entry.fact.about());
         let nodes: BTreeSet<&NodeName> = about
             .filter_map(|(of, node)| node.filter(|_| of == Some(plan)))
             .collect();
@@ -107,7 +107,7 @@ impl Known<'_> {
             .values()
             .filter(|(of, _)| of.iter().any(|node| nodes.contains(node)));
         let mut participants = touched.flat_map(|(_, approvers)| approvers.iter());
-        match participants.find(|id| *id != maker && !given.contains(id.as_str())) {
+        match participants.find(|id| *id != author && !given.contains(id.as_str())) {
             Some(missing) => Some(format!("{plan} began without the approval of {missing}")),
             None => (given.len() < self.needed).then(|| {
                 format!(
@@ -124,7 +124,7 @@ impl Known<'_> {
 mod tests {
     use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 
-    use super::super::fabricated::{fact, good, node};
+    use super::super::fabricated::{fact, node, valid_trace};
     use super::*;
 
     const PLAN: PlanId = PlanId(1);
@@ -132,10 +132,10 @@ mod tests {
 
     /// Returns the facts that create a token with a key derived from `number` and record its
     /// approval.
-    fn approves(by: &str, number: u8, statement: &str) -> Vec<Fact> {
+    fn approval_facts(by: &str, number: u8, statement: &str) -> Vec<Fact> {
         let pair = Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap();
         let key = Base64::from(pair.public_key().as_ref().to_vec());
-        let made = Fact::TokenCreated {
+        let token_created = Fact::TokenCreated {
             id: by.to_owned(),
             grants: "approver".to_owned(),
             key: Some(key.clone()),
@@ -147,12 +147,12 @@ mod tests {
             key,
             signature: pair.sign(statement.as_bytes()).as_ref().to_vec().into(),
         };
-        vec![made, approved]
+        vec![token_created, approved]
     }
 
     /// Checks a plan that needs two approvals and starts after Anna's approval and the facts in
     /// `more`.
-    fn begun_after(more: Vec<Fact>) -> Vec<String> {
+    fn check_start_after(more: Vec<Fact>) -> Vec<String> {
         let needed = Fact::SettingsChanged {
             url_allow: Vec::new(),
             release_source: None,
@@ -173,21 +173,22 @@ mod tests {
         };
         let facts = [
             vec![needed, created],
-            approves("anna", 1, SIGNED),
+            approval_facts("anna", 1, SIGNED),
             more,
             vec![begun],
         ];
-        let mut tape = good();
-        tape.lines
+        let mut trace = valid_trace();
+        trace
+            .events
             .extend(facts.concat().into_iter().map(|each| fact(50, 2, each)));
-        check(&tape)
+        check(&trace)
     }
 
     #[test]
-    fn an_approval_that_does_not_count_is_found() {
-        let ben = || approves("ben", 2, SIGNED);
+    fn detects_missing_or_invalid_approval() {
+        let ben = || approval_facts("ben", 2, SIGNED);
         let then = |fact| [ben(), vec![fact]].concat();
-        assert_eq!(begun_after(ben()), Vec::<String>::new());
+        assert_eq!(check_start_after(ben()), Vec::<String>::new());
         let scope = Fact::ScopeKept {
             scope: node("shop"),
             nodes: [node("n2")].into(),
@@ -196,13 +197,16 @@ mod tests {
         };
         for (what, facts) in [
             ("too few", Vec::new()),
-            ("one key twice", approves("ben", 1, SIGNED)),
-            ("its maker", approves("admin", 2, SIGNED)),
+            ("one key twice", approval_facts("ben", 1, SIGNED)),
+            ("its maker", approval_facts("admin", 2, SIGNED)),
             (
                 "another digest",
-                approves("ben", 2, &SIGNED.replace("new", "old")),
+                approval_facts("ben", 2, &SIGNED.replace("new", "old")),
             ),
-            ("another's key", then(approves("ben", 3, SIGNED).remove(0))),
+            (
+                "another's key",
+                then(approval_facts("ben", 3, SIGNED).remove(0)),
+            ),
             (
                 "revoked",
                 then(Fact::TokenRevoked {
@@ -219,7 +223,7 @@ mod tests {
             ),
             ("a participant is missing", then(scope)),
         ] {
-            assert_eq!(begun_after(facts).len(), 1, "{what}");
+            assert_eq!(check_start_after(facts).len(), 1, "{what}");
         }
     }
 }

@@ -6,22 +6,22 @@
 
 use aegis_updates_core::journal::fact::Fact;
 
-use super::of_facts;
-use super::standing::Standing;
-use crate::tape::Tape;
+use super::check_facts;
+use super::standing::JournalState;
+use crate::tape::Trace;
 
-pub fn check(tape: &Tape) -> Vec<String> {
-    of_facts(tape, judge)
+pub fn check(trace: &Trace) -> Vec<String> {
+    check_facts(trace, check_fact)
 }
 
-pub fn judge(before: &Standing, _: u64, fact: &Fact) -> Result<(), String> {
+pub fn check_fact(before: &JournalState, _: u64, fact: &Fact) -> Result<(), String> {
     let Fact::Granted {
         plan, node, goal, ..
     } = fact
     else {
         return Ok(());
     };
-    let version = before.brings.get(plan).filter(|_| goal == "update");
+    let version = before.plan_versions.get(plan).filter(|_| goal == "update");
     match version.filter(|version| before.quarantined.contains(*version)) {
         Some(version) => Err(format!("{node} is given {version}, which is in quarantine")),
         None => Ok(()),
@@ -34,12 +34,12 @@ mod tests {
     use aegis_updates_core::base::ids::PlanId;
     use aegis_updates_core::plans::spec::Kind;
 
-    use super::super::fabricated::{fact, good};
+    use super::super::fabricated::{fact, valid_trace};
     use super::*;
 
     #[test]
-    fn a_grant_after_a_revocation_is_found_and_not_one_after_it_was_lifted() {
-        assert_eq!(check(&good()), Vec::<String>::new());
+    fn detects_grant_only_while_release_is_quarantined() {
+        assert_eq!(check(&valid_trace()), Vec::<String>::new());
         let created = Fact::PlanCreated {
             plan: PlanId(1),
             kind: Some(Kind::Update),
@@ -51,12 +51,12 @@ mod tests {
             sha256,
             why: "revoked".to_owned(),
         };
-        let mut tape = good();
-        tape.lines.insert(0, fact(1, 1, created));
-        tape.lines.insert(1, fact(1, 1, quarantined));
-        assert!(check(&tape)[0].contains("1.1.0, which is in quarantine"));
+        let mut trace = valid_trace();
+        trace.events.insert(0, fact(1, 1, created));
+        trace.events.insert(1, fact(1, 1, quarantined));
+        assert!(check(&trace)[0].contains("1.1.0, which is in quarantine"));
         let lifted = Fact::QuarantineLifted { version, sha256 };
-        tape.lines.insert(2, fact(1, 1, lifted));
-        assert_eq!(check(&tape), Vec::<String>::new());
+        trace.events.insert(2, fact(1, 1, lifted));
+        assert_eq!(check(&trace), Vec::<String>::new());
     }
 }

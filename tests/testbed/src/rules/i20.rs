@@ -1,11 +1,11 @@
 //! I20: after any member has acknowledged a cache invalidation, no member serves a value from
 //! before that key's minimum cache epoch.
 
-use crate::tape::{Line, Tape};
+use crate::tape::{Trace, TraceEvent};
 
-pub fn check(tape: &Tape) -> Vec<String> {
-    let stale = tape.lines.iter().filter_map(|line| {
-        let Line::Served {
+pub fn check(trace: &Trace) -> Vec<String> {
+    let stale = trace.events.iter().filter_map(|line| {
+        let TraceEvent::Served {
             asked_us,
             member,
             key,
@@ -14,43 +14,48 @@ pub fn check(tape: &Tape) -> Vec<String> {
         else {
             return None;
         };
-        let floor = floor(tape, key, *asked_us);
-        (*epoch < floor).then(|| format!("{member} served {key} of epoch {epoch}, below {floor}"))
+        let min_epoch = min_epoch(trace, key, *asked_us);
+        (*epoch < min_epoch)
+            .then(|| format!("{member} served {key} of epoch {epoch}, below {min_epoch}"))
     });
     stale.collect()
 }
 
 /// Returns the highest epoch at which the key had been invalidated by `asked_us`.
-fn floor(tape: &Tape, of: &str, asked_us: u64) -> u64 {
-    let floors = tape.lines.iter().filter_map(|line| match line {
-        Line::Floor { at_us, key, epoch } if key == of && *at_us <= asked_us => Some(*epoch),
+fn min_epoch(trace: &Trace, wanted_key: &str, asked_us: u64) -> u64 {
+    let epochs = trace.events.iter().filter_map(|line| match line {
+        TraceEvent::CacheInvalidated { at_us, key, epoch }
+            if key == wanted_key && *at_us <= asked_us =>
+        {
+            Some(*epoch)
+        }
         _ => None,
     });
-    floors.max().unwrap_or_default()
+    epochs.max().unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::fabricated::good;
+    use super::super::fabricated::valid_trace;
     use super::*;
 
     #[test]
-    fn an_old_value_is_found_only_when_it_was_asked_for_after_its_invalidation() {
+    fn detects_stale_value_only_after_invalidation() {
         let served = |asked_us, key: &str, epoch| {
-            let mut tape = good();
-            tape.lines.push(Line::Floor {
+            let mut trace = valid_trace();
+            trace.events.push(TraceEvent::CacheInvalidated {
                 at_us: 100,
                 key: "row".to_owned(),
                 epoch: 5,
             });
             let (member, key) = ("n1".to_owned(), key.to_owned());
-            tape.lines.push(Line::Served {
+            trace.events.push(TraceEvent::Served {
                 asked_us,
                 member,
                 key,
                 epoch,
             });
-            check(&tape).len()
+            check(&trace).len()
         };
         assert_eq!(served(101, "row", 4), 1);
         assert_eq!(served(99, "row", 4), 0);

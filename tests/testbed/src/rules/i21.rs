@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use aegis_updates_core::journal::fact::Fact;
 
-use crate::tape::{Line, Tape};
+use crate::tape::{Trace, TraceEvent};
 
-pub fn check(tape: &Tape) -> Vec<String> {
+pub fn check(trace: &Trace) -> Vec<String> {
     let (mut passed, mut found) = (BTreeSet::new(), Vec::new());
-    for written in tape.all_facts() {
-        match &written.fact {
+    for entry in trace.all_facts() {
+        match &entry.fact {
             Fact::NoReturn { plan, .. } => drop(passed.insert(*plan)),
             Fact::PlanStatus { plan, to, .. } if to == "RollingBack" && passed.contains(plan) => {
                 found.push(format!(
@@ -27,8 +27,8 @@ pub fn check(tape: &Tape) -> Vec<String> {
             _ => {}
         }
     }
-    for line in &tape.lines {
-        let Line::Back { plan, refused } = line else {
+    for line in &trace.events {
+        let TraceEvent::RollbackRequested { plan, refused } = line else {
             continue;
         };
         match (passed.contains(plan), refused.as_deref()) {
@@ -48,11 +48,11 @@ pub fn check(tape: &Tape) -> Vec<String> {
 mod tests {
     use aegis_updates_core::base::ids::PlanId;
 
-    use super::super::fabricated::{all_healthy, fact, good, granted, node};
+    use super::super::fabricated::{all_healthy, fact, granted, node, valid_trace};
     use super::*;
 
     #[test]
-    fn a_way_back_that_is_shut_too_early_or_open_too_long_is_found() {
+    fn detects_rollback_rejected_early_or_allowed_late() {
         let plan = PlanId(1);
         let passed = || {
             fact(
@@ -64,28 +64,28 @@ mod tests {
                 },
             )
         };
-        let asked = |refused: Option<&str>| Line::Back {
+        let rollback_request = |refused: Option<&str>| TraceEvent::RollbackRequested {
             plan,
             refused: refused.map(str::to_owned),
         };
-        let turned = Fact::PlanStatus {
+        let rolling_back = Fact::PlanStatus {
             plan,
             from: "InProgress".to_owned(),
             to: "RollingBack".to_owned(),
             detail: None,
         };
-        let goes_back = || granted(51, "n2", 2, "rollback", all_healthy());
+        let rollback_grant = || granted(51, "n2", 2, "rollback", all_healthy());
         for (lines, violations) in [
-            (vec![goes_back(), asked(None)], 0),
-            (vec![passed(), asked(Some("past_no_return"))], 0),
-            (vec![asked(Some("past_no_return"))], 1),
-            (vec![passed(), asked(None)], 1),
-            (vec![passed(), goes_back()], 1),
-            (vec![passed(), fact(51, 2, turned)], 1),
+            (vec![rollback_grant(), rollback_request(None)], 0),
+            (vec![passed(), rollback_request(Some("past_no_return"))], 0),
+            (vec![rollback_request(Some("past_no_return"))], 1),
+            (vec![passed(), rollback_request(None)], 1),
+            (vec![passed(), rollback_grant()], 1),
+            (vec![passed(), fact(51, 2, rolling_back)], 1),
         ] {
-            let mut tape = good();
-            tape.lines.extend(lines.clone());
-            assert_eq!(check(&tape).len(), violations, "{lines:?}");
+            let mut trace = valid_trace();
+            trace.events.extend(lines.clone());
+            assert_eq!(check(&trace).len(), violations, "{lines:?}");
         }
     }
 }

@@ -1,12 +1,12 @@
 //! I23: a request without the required role changes nothing, and no searched location contains a
 //! secret.
 
-use crate::tape::{Line, Tape};
+use crate::tape::{Trace, TraceEvent};
 
-pub fn check(tape: &Tape) -> Vec<String> {
+pub fn check(trace: &Trace) -> Vec<String> {
     let mut violations = Vec::new();
-    for line in &tape.lines {
-        let Line::Searched {
+    for line in &trace.events {
+        let TraceEvent::Searched {
             place,
             bytes,
             found,
@@ -23,10 +23,10 @@ pub fn check(tape: &Tape) -> Vec<String> {
                 .map(|secret| format!("{place} contains {secret}")),
         );
     }
-    let made = tape.tokens();
-    for (token, status) in tape.writes() {
-        let may_not = token.starts_with(INTRUDER) || matches!(status, 401 | 403);
-        if may_not && made.contains(token) {
+    let created = trace.tokens();
+    for (token, status) in trace.token_requests() {
+        let unauthorized = token.starts_with(UNAUTHORIZED_PREFIX) || matches!(status, 401 | 403);
+        if unauthorized && created.contains(token) {
             violations.push(format!(
                 "{token} was created for an unauthorized caller (HTTP {status})"
             ));
@@ -36,34 +36,40 @@ pub fn check(tape: &Tape) -> Vec<String> {
 }
 
 /// The name prefix of tokens that tests request without the admin role.
-pub const INTRUDER: &str = "intruder";
+pub const UNAUTHORIZED_PREFIX: &str = "intruder";
 
 #[cfg(test)]
 mod tests {
-    use super::super::fabricated::{good, token_made};
+    use super::super::fabricated::{token_created, valid_trace};
     use super::*;
 
     #[test]
-    fn a_secret_that_lies_about_and_a_forbidden_write_are_found() {
-        let searched = |bytes, found: &[&str]| Line::Searched {
+    fn detects_leaked_secret_and_unauthorized_write() {
+        let searched = |bytes, found: &[&str]| TraceEvent::Searched {
             place: "a log".to_owned(),
             bytes,
             found: found.iter().map(ToString::to_string).collect(),
         };
-        let write = |token: &str, status| Line::Write {
+        let write = |token: &str, status| TraceEvent::Write {
             token: token.to_owned(),
             status,
         };
         for (lines, violations) in [
-            (vec![searched(10, &[]), write(INTRUDER, 403)], 0),
+            (vec![searched(10, &[]), write(UNAUTHORIZED_PREFIX, 403)], 0),
             (vec![searched(10, &["a token"])], 1),
             (vec![searched(0, &[])], 1),
-            (vec![write("t", 403), token_made(50, "t")], 1),
-            (vec![write(INTRUDER, 201), token_made(50, INTRUDER)], 1),
+            (vec![write("t", 403), token_created(50, "t")], 1),
+            (
+                vec![
+                    write(UNAUTHORIZED_PREFIX, 201),
+                    token_created(50, UNAUTHORIZED_PREFIX),
+                ],
+                1,
+            ),
         ] {
-            let mut tape = good();
-            tape.lines.extend(lines.clone());
-            assert_eq!(check(&tape).len(), violations, "{lines:?}");
+            let mut trace = valid_trace();
+            trace.events.extend(lines.clone());
+            assert_eq!(check(&trace).len(), violations, "{lines:?}");
         }
     }
 }

@@ -35,48 +35,52 @@ pub mod i23;
 pub mod fabricated;
 
 use aegis_updates_core::journal::fact::Fact;
-use standing::Standing;
+use standing::JournalState;
 
-use crate::tape::Tape;
+use crate::tape::Trace;
 
 /// A check of one journal fact, given the preceding state and the term of the fact's entry.
-type FactRule = fn(&Standing, u64, &Fact) -> Result<(), String>;
+type FactRule = fn(&JournalState, u64, &Fact) -> Result<(), String>;
 
-const OF_FACTS: [(&str, FactRule); 6] = [
-    ("I1", i01::judge),
-    ("I3", i03::judge),
-    ("I4", i04::judge),
-    ("I7", i07::judge),
-    ("I8", i08::judge),
-    ("I17", i17::judge),
+const FACT_RULES: [(&str, FactRule); 6] = [
+    ("I1", i01::check_fact),
+    ("I3", i03::check_fact),
+    ("I4", i04::check_fact),
+    ("I7", i07::check_fact),
+    ("I8", i08::check_fact),
+    ("I17", i17::check_fact),
 ];
 
 /// Returns the number of the first invariant that `fact` violates, with a message.
-pub fn broken(before: &Standing, term: u64, fact: &Fact) -> Option<(&'static str, String)> {
-    let judged = OF_FACTS.into_iter();
-    judged
+pub fn first_violation(
+    before: &JournalState,
+    term: u64,
+    fact: &Fact,
+) -> Option<(&'static str, String)> {
+    let checked = FACT_RULES.into_iter();
+    checked
         .filter_map(|(name, rule)| Some((name, rule(before, term, fact).err()?)))
         .next()
 }
 
 /// Replays all facts of a trace through one rule and returns the violations.
-fn of_facts(tape: &Tape, rule: FactRule) -> Vec<String> {
-    let mut standing = Standing::new(tape.strategy());
+fn check_facts(trace: &Trace, rule: FactRule) -> Vec<String> {
+    let mut standing = JournalState::new(trace.strategy());
     let mut found = Vec::new();
-    for written in tape.all_facts() {
-        let judged = rule(&standing, written.term, &written.fact);
+    for entry in trace.all_facts() {
+        let checked = rule(&standing, entry.term, &entry.fact);
         found.extend(
-            judged
+            checked
                 .err()
-                .map(|why| format!("{why} (entry {})", written.index)),
+                .map(|why| format!("{why} (entry {})", entry.index)),
         );
-        standing.take(written.term, &written.fact);
+        standing.apply(entry.term, &entry.fact);
     }
     found
 }
 
 /// A check of a whole trace. Returns one message per violation.
-type Rule = fn(&Tape) -> Vec<String>;
+type Rule = fn(&Trace) -> Vec<String>;
 
 const RULES: [(&str, Rule); 18] = [
     ("I1", i01::check),
@@ -100,17 +104,17 @@ const RULES: [(&str, Rule); 18] = [
 ];
 
 /// Runs every rule and returns each invariant's number with its violations.
-pub fn judge(tape: &Tape) -> Vec<(&'static str, Vec<String>)> {
-    RULES.map(|(name, rule)| (name, rule(tape))).into()
+pub fn check_all(trace: &Trace) -> Vec<(&'static str, Vec<String>)> {
+    RULES.map(|(name, rule)| (name, rule(trace))).into()
 }
 
 /// Returns all violations, each prefixed with its invariant's number.
-pub fn violations(tape: &Tape) -> Vec<String> {
+pub fn violations(trace: &Trace) -> Vec<String> {
     let named = |(name, found): (&str, Vec<String>)| {
         found
             .into_iter()
             .map(move |violation| format!("{name}: {violation}"))
             .collect::<Vec<_>>()
     };
-    judge(tape).into_iter().flat_map(named).collect()
+    check_all(trace).into_iter().flat_map(named).collect()
 }

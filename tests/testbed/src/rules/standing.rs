@@ -13,7 +13,7 @@ use aegis_updates_core::plans::strategy::Strategy;
 
 /// The members, plans and restrictions at one position in the journal.
 #[derive(Debug, Clone, Default)]
-pub struct Standing {
+pub struct JournalState {
     /// The strategy of the active plan.
     pub strategy: Strategy,
     /// Current and former members. Removed nodes are kept because a name's generations continue if
@@ -24,12 +24,12 @@ pub struct Standing {
     /// The number of voters, or `None` until the journal has recorded a membership change.
     pub voters: Option<usize>,
     /// The version that each plan installs.
-    pub brings: BTreeMap<PlanId, String>,
+    pub plan_versions: BTreeMap<PlanId, String>,
     /// The versions that no plan may install.
     pub quarantined: BTreeSet<String>,
     /// The plans for which an operator has overridden the check for other unhealthy or unknown
     /// nodes.
-    pub past_outsiders: BTreeSet<PlanId>,
+    pub outsiders_overridden: BTreeSet<PlanId>,
 }
 
 /// The state of one node.
@@ -41,19 +41,19 @@ pub struct Node {
     /// was healthy when granted.
     pub slot: Option<bool>,
     /// The latest plan that includes the node, and whether that plan skipped it.
-    pub part: Option<(PlanId, bool)>,
+    pub plan_membership: Option<(PlanId, bool)>,
     /// The newest generation, a per-node counter that increases with each instruction from the
     /// leader.
     pub newest: Generation,
     /// Whether the host has reported a result for the newest generation.
-    pub answered: bool,
+    pub has_result: bool,
     /// The generation and term of the latest grant.
     pub granted: Option<(Generation, u64)>,
     /// The latest attempt of each kind of permit in the newest generation.
     pub attempts: BTreeMap<PermitKind, u64>,
 }
 
-impl Standing {
+impl JournalState {
     /// Returns the state before the first fact. All plans are assumed to use `strategy`.
     pub fn new(strategy: Strategy) -> Self {
         Self {
@@ -72,7 +72,7 @@ impl Standing {
     }
 
     /// Applies a fact to the state.
-    pub fn take(&mut self, term: u64, fact: &Fact) {
+    pub fn apply(&mut self, term: u64, fact: &Fact) {
         match fact {
             Fact::ClusterFormed { node, member, .. } | Fact::NodeJoined { node, member } => {
                 self.node(node).member = Some(*member);
@@ -90,11 +90,11 @@ impl Standing {
                 version: Some(version),
                 ..
             } => {
-                self.brings.insert(*plan, version.clone());
+                self.plan_versions.insert(*plan, version.clone());
             }
             Fact::HandoffFailed { .. } => self.handoff_failed_in = Some(term),
             Fact::NodeStatus { plan, node, to, .. } => {
-                self.node(node).part = Some((*plan, to == "Skipped"));
+                self.node(node).plan_membership = Some((*plan, to == "Skipped"));
             }
             Fact::SlotFreed { node, .. } => self.node(node).slot = None,
             Fact::Granted {
@@ -106,8 +106,8 @@ impl Standing {
             } => {
                 let served = evidence
                     .iter()
-                    .any(|seen| seen.node == *node && seen.healthy);
-                let node = self.acts(node, *generation);
+                    .any(|sampled_health| sampled_health.node == *node && sampled_health.healthy);
+                let node = self.advance_generation(node, *generation);
                 node.granted = Some((*generation, term));
                 if *first {
                     node.slot = Some(served);
@@ -119,24 +119,24 @@ impl Standing {
                 kind,
                 attempt,
             } => {
-                let node = self.acts(node, *generation);
+                let node = self.advance_generation(node, *generation);
                 node.attempts.insert(*kind, *attempt);
             }
             Fact::Answered {
                 node, generation, ..
-            } => self.acts(node, *generation).answered = true,
+            } => self.advance_generation(node, *generation).has_result = true,
             Fact::Reverted { node, generation }
             | Fact::StepEntered {
                 node, generation, ..
             } => {
-                self.acts(node, *generation);
+                self.advance_generation(node, *generation);
             }
-            _ => self.take_order(fact),
+            _ => self.apply_restriction(fact),
         }
     }
 
     /// Applies quarantines and overrides of safety checks.
-    fn take_order(&mut self, fact: &Fact) {
+    fn apply_restriction(&mut self, fact: &Fact) {
         match fact {
             Fact::Quarantined { version, .. } => {
                 self.quarantined.insert(version.clone());
@@ -149,8 +149,9 @@ impl Standing {
                 gate: Gate::Outsiders,
                 withdrawn,
             } => {
-                self.past_outsiders.retain(|other| other != plan);
-                self.past_outsiders.extend((!withdrawn).then_some(*plan));
+                self.outsiders_overridden.retain(|other| other != plan);
+                self.outsiders_overridden
+                    .extend((!withdrawn).then_some(*plan));
             }
             _ => {}
         }
@@ -162,11 +163,11 @@ impl Standing {
 
     /// Returns the node, after advancing it to `generation` if that is newer. A new generation has
     /// no result and no permits.
-    fn acts(&mut self, name: &NodeName, generation: Generation) -> &mut Node {
+    fn advance_generation(&mut self, name: &NodeName, generation: Generation) -> &mut Node {
         let node = self.node(name);
         if generation > node.newest {
             node.newest = generation;
-            node.answered = false;
+            node.has_result = false;
             node.attempts.clear();
         }
         node
@@ -175,8 +176,10 @@ impl Standing {
 
 /// Returns a node's health according to a grant's samples, or `None` if its sample is missing or
 /// too old.
-pub fn seen(evidence: &[Evidence], name: &NodeName) -> Option<bool> {
-    let of = evidence.iter().find(|seen| seen.node == *name);
-    of.filter(|seen| seen.age_ms <= HEALTH_AGE_MAX.0)
-        .map(|seen| seen.healthy)
+pub fn sampled_health(evidence: &[Evidence], name: &NodeName) -> Option<bool> {
+    let of = evidence
+        .iter()
+        .find(|sampled_health| sampled_health.node == *name);
+    of.filter(|sampled_health| sampled_health.age_ms <= HEALTH_AGE_MAX.0)
+        .map(|sampled_health| sampled_health.healthy)
 }

@@ -8,17 +8,17 @@ use aegis_updates_core::plans::{plan, progress};
 use aegis_updates_core::state_machine::standing;
 
 use super::faults::Fault;
-use super::met::WANTED;
+use super::met::REQUIRED_SITUATIONS;
 
 /// Each kind of fault must occur this many times per `FAULTS_MIN_SEEDS` seeds.
 const FAULTS_MIN: u64 = 200;
-const FAULTS_MIN_OF: u64 = 2_000;
+const FAULTS_MIN_SEEDS: u64 = 2_000;
 /// Number of seeds in which each required situation must occur.
-const MET_MIN: u64 = 10;
+const SITUATION_SEEDS_MIN: u64 = 10;
 /// How many edges of `standing::PRODUCT` (what a scope runs × its operation in progress) may stay
 /// uncovered. Some need a database to exit in the few seconds while a plan is pending. The state
 /// machine's unit tests cover them all.
-const STANDINGS_MISSED_MAX: usize = 6;
+const SCOPE_EDGES_MISSED_MAX: usize = 6;
 /// Minimum shares of executed plans that end as `Completed` and as `RolledBack`.
 const COMPLETED_PERCENT_MIN: u64 = 40;
 const ROLLED_BACK_PERCENT_MIN: u64 = 20;
@@ -37,14 +37,14 @@ pub struct Coverage {
     pub proposals_lost: u64,
     pub proposals_late: u64,
     pub decisions_late: u64,
-    pub letters_lost: u64,
-    pub letters_doubled: u64,
-    pub letters_late: u64,
+    pub messages_lost: u64,
+    pub messages_duplicated: u64,
+    pub messages_late: u64,
     pub crashes_between_actions: u64,
     pub bad_downloads: u64,
     /// Leader steps taken while several plans were active.
-    pub plans_beside: u64,
-    pub stubborn_stops: u64,
+    pub concurrent_plan_steps: u64,
+    pub ignored_stops: u64,
     /// Plan and node status transitions, as (from, to).
     pub plan_edges: BTreeMap<(String, String), u64>,
     pub node_edges: BTreeMap<(String, String), u64>,
@@ -55,10 +55,10 @@ pub struct Coverage {
     pub answers: BTreeMap<String, u64>,
     pub operator: BTreeMap<&'static str, u64>,
     /// Number of plans in each status at the end of the run.
-    pub ends: BTreeMap<String, u64>,
+    pub final_statuses: BTreeMap<String, u64>,
     pub releases: u64,
     /// Number of seeds that reached each situation.
-    pub met: BTreeMap<&'static str, u64>,
+    pub situation_seeds: BTreeMap<&'static str, u64>,
 }
 
 impl Coverage {
@@ -73,13 +73,13 @@ impl Coverage {
         self.proposals_lost += other.proposals_lost;
         self.proposals_late += other.proposals_late;
         self.decisions_late += other.decisions_late;
-        self.letters_lost += other.letters_lost;
-        self.letters_doubled += other.letters_doubled;
-        self.letters_late += other.letters_late;
+        self.messages_lost += other.messages_lost;
+        self.messages_duplicated += other.messages_duplicated;
+        self.messages_late += other.messages_late;
         self.crashes_between_actions += other.crashes_between_actions;
         self.bad_downloads += other.bad_downloads;
-        self.plans_beside += other.plans_beside;
-        self.stubborn_stops += other.stubborn_stops;
+        self.concurrent_plan_steps += other.concurrent_plan_steps;
+        self.ignored_stops += other.ignored_stops;
         self.releases += other.releases;
         merge(&mut self.faults, &other.faults);
         merge(&mut self.plan_edges, &other.plan_edges);
@@ -89,8 +89,8 @@ impl Coverage {
         merge(&mut self.refusals, &other.refusals);
         merge(&mut self.answers, &other.answers);
         merge(&mut self.operator, &other.operator);
-        merge(&mut self.met, &other.met);
-        merge(&mut self.ends, &other.ends);
+        merge(&mut self.situation_seeds, &other.situation_seeds);
+        merge(&mut self.final_statuses, &other.final_statuses);
     }
 
     /// Returns how often each kind of fault occurred.
@@ -102,32 +102,32 @@ impl Coverage {
             ("proposal lost", self.proposals_lost),
             ("proposal late", self.proposals_late),
             ("decision late", self.decisions_late),
-            ("letter lost", self.letters_lost),
-            ("letter doubled", self.letters_doubled),
-            ("letter late", self.letters_late),
+            ("letter lost", self.messages_lost),
+            ("letter doubled", self.messages_duplicated),
+            ("letter late", self.messages_late),
             ("crash between actions", self.crashes_between_actions),
             ("bad download", self.bad_downloads),
-            ("plans beside each other", self.plans_beside),
-            ("ignores SIGTERM", self.stubborn_stops),
+            ("plans beside each other", self.concurrent_plan_steps),
+            ("ignores SIGTERM", self.ignored_stops),
         ]);
         all
     }
 
     /// Formats the summary line for the results table of `cargo xtask nets`.
-    pub fn line(&self, violations: usize, seconds: u64) -> String {
+    pub fn summary_line(&self, violations: usize, seconds: u64) -> String {
         let joined = |counts: Vec<(String, u64)>| {
             let one = |(name, count): (String, u64)| format!("{}={count}", name.replace(' ', "-"));
             counts.into_iter().map(one).collect::<Vec<_>>().join(" ")
         };
         let faults = self.fault_counts().into_iter();
         let faults = faults.map(|(name, count)| (name.to_owned(), count));
-        let travelled = |edges: &[(&str, &str, &str)], met: &BTreeMap<(String, String), u64>| {
+        let covered = |edges: &[(&str, &str, &str)], met: &BTreeMap<(String, String), u64>| {
             let all = edges
                 .iter()
-                .filter(|(from, _, to)| !BEYOND_SEEDS.contains(&(*from, *to)));
+                .filter(|(from, _, to)| !EXEMPT_EDGES.contains(&(*from, *to)));
             format!(
                 "{}/{}",
-                all.count() - untravelled("", edges, met).len(),
+                all.count() - uncovered_edges("", edges, met).len(),
                 edges.len()
             )
         };
@@ -135,37 +135,37 @@ impl Coverage {
             "net simulation: runs={} violations={violations} seconds={seconds} faults: {} covered: plan-edges={} node-edges={} scope-edges={} standing-edges={} situations={}/{} entries={} {}",
             self.seeds,
             joined(faults.collect()),
-            travelled(plan::EDGES, &self.plan_edges),
-            travelled(progress::EDGES, &self.node_edges),
-            travelled(standing::EDGES, &self.scope_edges),
-            travelled(standing::PRODUCT, &self.scope_edges),
+            covered(plan::EDGES, &self.plan_edges),
+            covered(progress::EDGES, &self.node_edges),
+            covered(standing::EDGES, &self.scope_edges),
+            covered(standing::PRODUCT, &self.scope_edges),
             self.situations().filter(|(_, seeds)| *seeds > 0).count(),
-            WANTED.len(),
+            REQUIRED_SITUATIONS.len(),
             self.entries,
-            joined(self.ends.clone().into_iter().collect()),
+            joined(self.final_statuses.clone().into_iter().collect()),
         )
     }
 
     fn situations(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        WANTED
+        REQUIRED_SITUATIONS
             .iter()
-            .map(|what| (*what, self.met.get(what).copied().unwrap_or(0)))
+            .map(|what| (*what, self.situation_seeds.get(what).copied().unwrap_or(0)))
     }
 
     fn faults_min(&self) -> u64 {
-        FAULTS_MIN * self.seeds / FAULTS_MIN_OF
+        FAULTS_MIN * self.seeds / FAULTS_MIN_SEEDS
     }
 
     /// Describes the coverage minimums, for the results table of `cargo xtask nets`.
-    pub fn least(&self) -> String {
+    pub fn describe_minimums(&self) -> String {
         format!(
-            "at least: every kind of fault {} times, every edge once, every situation in {MET_MIN} seeds, {COMPLETED_PERCENT_MIN} % Completed, {ROLLED_BACK_PERCENT_MIN} % RolledBack",
+            "at least: every kind of fault {} times, every edge once, every situation in {SITUATION_SEEDS_MIN} seeds, {COMPLETED_PERCENT_MIN} % Completed, {ROLLED_BACK_PERCENT_MIN} % RolledBack",
             self.faults_min()
         )
     }
 
     /// Lists the coverage minimums that the run missed.
-    pub fn lacking(&self) -> Vec<String> {
+    pub fn missed_minimums(&self) -> Vec<String> {
         let mut lacking = Vec::new();
         let least = self.faults_min();
         for (name, count) in self.fault_counts() {
@@ -177,15 +177,17 @@ impl Coverage {
             .iter()
             .filter(|fault| !self.faults.contains_key(fault.name()));
         lacking.extend(missing.map(|fault| format!("fault {}: never", fault.name())));
-        lacking.extend(untravelled("plan", plan::EDGES, &self.plan_edges));
-        lacking.extend(untravelled("node", progress::EDGES, &self.node_edges));
-        lacking.extend(untravelled("scope", standing::EDGES, &self.scope_edges));
-        let standings = untravelled("scope", standing::PRODUCT, &self.scope_edges);
-        if standings.len() > STANDINGS_MISSED_MAX {
+        lacking.extend(uncovered_edges("plan", plan::EDGES, &self.plan_edges));
+        lacking.extend(uncovered_edges("node", progress::EDGES, &self.node_edges));
+        lacking.extend(uncovered_edges("scope", standing::EDGES, &self.scope_edges));
+        let standings = uncovered_edges("scope", standing::PRODUCT, &self.scope_edges);
+        if standings.len() > SCOPE_EDGES_MISSED_MAX {
             lacking.extend(standings);
         }
-        let seldom = self.situations().filter(|(_, seeds)| *seeds < MET_MIN);
-        lacking.extend(seldom.map(|(what, seeds)| format!("{what}: in {seeds} seeds")));
+        let rare = self
+            .situations()
+            .filter(|(_, seeds)| *seeds < SITUATION_SEEDS_MIN);
+        lacking.extend(rare.map(|(what, seeds)| format!("{what}: in {seeds} seeds")));
         for (names, wanted) in [
             (["Completed"], COMPLETED_PERCENT_MIN),
             (["RolledBack"], ROLLED_BACK_PERCENT_MIN),
@@ -202,9 +204,12 @@ impl Coverage {
 
     /// Returns the percentage of executed plans whose last status is one of `names`.
     pub fn share(&self, names: &[&str]) -> u64 {
-        let never_ran = self.ends.get("Pending").copied().unwrap_or(0);
-        let all: u64 = self.ends.values().sum::<u64>() - never_ran;
-        let these: u64 = names.iter().filter_map(|name| self.ends.get(*name)).sum();
+        let never_ran = self.final_statuses.get("Pending").copied().unwrap_or(0);
+        let all: u64 = self.final_statuses.values().sum::<u64>() - never_ran;
+        let these: u64 = names
+            .iter()
+            .filter_map(|name| self.final_statuses.get(*name))
+            .sum();
         (these * 100).checked_div(all).unwrap_or(0)
     }
 }
@@ -212,19 +217,19 @@ impl Coverage {
 /// Edges that random seeds do not reach. The first needs more pending reports than a host retains,
 /// and has its own scenario. The second needs a release that is rolled without an operator's
 /// command, which the state machine's unit tests cover.
-const BEYOND_SEEDS: [(&str, &str); 2] = [("Pending", "Updated"), ("Idle", "CuttingOver")];
+const EXEMPT_EDGES: [(&str, &str); 2] = [("Pending", "Updated"), ("Idle", "CuttingOver")];
 
 /// Lists the edges of a transition table that no seed covered. Different events between the same
 /// two statuses count as one, because a journal fact records only the statuses.
-fn untravelled(
+fn uncovered_edges(
     machine: &str,
     edges: &[(&str, &str, &str)],
     met: &BTreeMap<(String, String), u64>,
 ) -> Vec<String> {
-    let travelled = |from: &str, to: &str| met.contains_key(&(from.to_owned(), to.to_owned()));
+    let covered = |from: &str, to: &str| met.contains_key(&(from.to_owned(), to.to_owned()));
     let missing = edges
         .iter()
-        .filter(|(from, _, to)| !BEYOND_SEEDS.contains(&(*from, *to)) && !travelled(from, to));
+        .filter(|(from, _, to)| !EXEMPT_EDGES.contains(&(*from, *to)) && !covered(from, to));
     missing
         .map(|(from, event, to)| format!("{machine}: {from} -{event}-> {to}: never"))
         .collect()
@@ -270,7 +275,7 @@ impl fmt::Display for Coverage {
             ("commands", &self.commands),
             ("refusals", &self.refusals),
             ("answers", &self.answers),
-            ("ends", &self.ends),
+            ("ends", &self.final_statuses),
         ] {
             let line: Vec<String> = counts
                 .iter()

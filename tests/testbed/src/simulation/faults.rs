@@ -15,7 +15,7 @@ pub enum Fault {
     DaemonFreeze,
     LeaderFreeze,
     DatabaseCrash,
-    DatabaseSick,
+    DatabaseUnhealthy,
     HostReboot,
     HostGone,
     Partition,
@@ -38,7 +38,7 @@ impl Fault {
         Self::DaemonFreeze,
         Self::LeaderFreeze,
         Self::DatabaseCrash,
-        Self::DatabaseSick,
+        Self::DatabaseUnhealthy,
         Self::HostReboot,
         Self::HostGone,
         Self::Partition,
@@ -61,7 +61,7 @@ impl Fault {
             Self::DaemonFreeze => "daemon freeze",
             Self::LeaderFreeze => "leader freeze",
             Self::DatabaseCrash => "database crash",
-            Self::DatabaseSick => "database sick",
+            Self::DatabaseUnhealthy => "database sick",
             Self::HostReboot => "host reboot",
             Self::HostGone => "host gone",
             Self::Partition => "partition",
@@ -87,7 +87,7 @@ impl Fault {
             }
             Self::Partition | Self::OneWayCut | Self::DatabaseCrash | Self::MemberLags => 6,
             Self::ClockForward | Self::ClockBack | Self::SlowCommits | Self::SlowDisk => 5,
-            Self::DatabaseSick | Self::OriginDown | Self::HostReboot => 4,
+            Self::DatabaseUnhealthy | Self::OriginDown | Self::HostReboot => 4,
             Self::QuorumFrozen | Self::QuorumKilled | Self::DatabasesDown => 2,
             Self::HostGone => 2,
         }
@@ -98,8 +98,8 @@ const HOUR_MS: i64 = 3_600_000;
 
 impl World {
     /// Injects one random fault and schedules the next.
-    pub fn fault(&mut self) {
-        if !self.faulty() {
+    pub fn inject_random_fault(&mut self) {
+        if !self.in_fault_phase() {
             return;
         }
         let all: u64 = Fault::ALL.iter().map(|fault| fault.weight()).sum();
@@ -110,27 +110,27 @@ impl World {
             hit
         });
         if let Some(fault) = fault {
-            self.strike(fault);
+            self.inject_fault(fault);
         }
-        self.next_fault();
+        self.schedule_next_fault();
     }
 
-    pub fn next_fault(&mut self) {
+    pub fn schedule_next_fault(&mut self) {
         let spread = self.random.between(500, 14_000) * 100;
-        if let Some(gap) = spread.checked_div(self.setting.fault_rate) {
-            self.at_time(self.now + gap, Event::Fault);
+        if let Some(gap) = spread.checked_div(self.config.fault_rate) {
+            self.schedule(self.now + gap, Event::Fault);
         }
     }
 
     /// Injects a fault with a random victim and duration.
-    pub fn strike(&mut self, fault: Fault) {
-        let Some(&victim) = self.random.pick(&self.present()) else {
+    pub fn inject_fault(&mut self, fault: Fault) {
+        let Some(&victim) = self.random.pick(&self.member_ids()) else {
             return;
         };
         let name = self.member(victim).name.clone();
         let now = self.now;
         self.trace
-            .say(now, format_args!("FAULT {} ({name})", fault.name()));
+            .record(now, format_args!("FAULT {} ({name})", fault.name()));
         *self.coverage.faults.entry(fault.name()).or_default() += 1;
         let short = self.random.between(300, 4_000);
         let long = self.random.between(1_000, 20_000);
@@ -150,13 +150,13 @@ impl World {
                     .as_ref()
                     .map(|process| process.run)
                 {
-                    self.database_ends(victim, run);
+                    self.handle_database_exit(victim, run);
                 }
             }
-            Fault::DatabaseSick => self.sicken(victim, now + short * 2),
+            Fault::DatabaseUnhealthy => self.make_unhealthy(victim, now + short * 2),
             Fault::HostReboot => self.power_off(victim, now + long),
-            Fault::HostGone => self.host_gone(victim),
-            Fault::Partition => self.split(now + long),
+            Fault::HostGone => self.lose_host(victim),
+            Fault::Partition => self.partition(now + long),
             Fault::OneWayCut => self.cut_one_way(victim, now + long),
             Fault::MemberLags => {
                 // Some lags are long enough for the node to miss a deadline for work it never saw.
@@ -177,16 +177,16 @@ impl World {
             Fault::QuorumKilled => self.lose_majority(now + long + short, false),
             Fault::DatabasesDown => {
                 let until = now + long + short;
-                for member in self.some_majority() {
-                    self.sicken(member, until);
+                for member in self.random_majority() {
+                    self.make_unhealthy(member, until);
                 }
             }
-            Fault::ClockForward => self.jump(victim, 1),
-            Fault::ClockBack => self.jump(victim, -1),
+            Fault::ClockForward => self.jump_clock(victim, 1),
+            Fault::ClockBack => self.jump_clock(victim, -1),
         }
     }
 
-    fn jump(&mut self, victim: MemberId, sign: i64) {
+    fn jump_clock(&mut self, victim: MemberId, sign: i64) {
         let by = if self.random.percent(50) {
             HOUR_MS
         } else {
@@ -204,54 +204,55 @@ impl World {
         if !self.member(id).has_power() || matches!(self.member(id).daemon, Daemon::Down { .. }) {
             return;
         }
-        let child_lives_on = self.random.percent(30);
+        let child_survives = self.random.percent(30);
         let member = self.member_mut(id);
         member.daemon = Daemon::Down { until_ms };
         member.lead = None;
         member.agent.machine = None;
         match &mut member.agent.running {
-            Some(running) if child_lives_on || running.effect_done => running.orphan = true,
+            Some(running) if child_survives || running.effect_done => running.orphan = true,
             running => *running = None,
         }
-        self.at_time(until_ms, Event::StartDaemon(id));
+        self.schedule(until_ms, Event::StartDaemon(id));
     }
 
     pub fn freeze_daemon(&mut self, id: MemberId, until_ms: u64) {
         if self.member(id).is_awake() {
             // Deferred events are rescheduled for the thaw, so it must not be later than the end of
             // the fault phase, when all faults end together.
-            let until_ms = if self.faulty() {
-                until_ms.min(self.setting.faults_end_ms)
+            let until_ms = if self.in_fault_phase() {
+                until_ms.min(self.config.faults_end_ms)
             } else {
                 until_ms
             };
             self.member_mut(id).daemon = Daemon::Frozen { until_ms };
-            self.at_time(until_ms, Event::Thaw(id));
+            self.schedule(until_ms, Event::Thaw(id));
         }
     }
 
     /// Sometimes schedules a power cut between the binary swap and the data copy. That window is
     /// too short for random faults to hit it often.
-    pub fn strike_before_start(&mut self, id: MemberId, installed: Digest) {
-        let mut asked = self.setting.asked.iter();
+    pub fn maybe_cut_power_before_start(&mut self, id: MemberId, installed: Digest) {
+        let mut asked = self.config.releases.iter();
         let copies = asked.any(|asked| asked.sha256 == installed && asked.back_up_data);
-        if copies && self.faulty() && self.chance.percent(10) {
-            self.coverage.meets("a reboot before the data are copied");
-            let gap = self.chance.between(1, 150);
-            self.at_time(self.now + gap, Event::PowerCut(id));
+        if copies && self.in_fault_phase() && self.actor_random.percent(10) {
+            self.coverage
+                .record_situation("a reboot before the data are copied");
+            let gap = self.actor_random.between(1, 150);
+            self.schedule(self.now + gap, Event::PowerCut(id));
         }
     }
 
     /// Makes a database unhealthy for longer than any health grace period.
-    pub fn fall_ill(&mut self, id: MemberId) {
-        if self.faulty() {
-            self.sicken(id, self.now + 8_000);
+    pub fn degrade_database(&mut self, id: MemberId) {
+        if self.in_fault_phase() {
+            self.make_unhealthy(id, self.now + 8_000);
         }
     }
 
-    fn sicken(&mut self, id: MemberId, until_ms: u64) {
+    fn make_unhealthy(&mut self, id: MemberId, until_ms: u64) {
         if let Some(process) = &mut self.member_mut(id).host.process {
-            process.sick_until_ms = until_ms;
+            process.unhealthy_until_ms = until_ms;
         }
     }
 
@@ -267,13 +268,13 @@ impl World {
         member.agent.running = None;
         member.host.power_off();
         if until_ms < u64::MAX {
-            self.at_time(until_ms, Event::PowerOn(id));
+            self.schedule(until_ms, Event::PowerOn(id));
         }
     }
 
     /// Powers a host off for a long time or permanently. To preserve a quorum, at most one host is
     /// lost permanently, and only with three or more voters.
-    fn host_gone(&mut self, victim: MemberId) {
+    fn lose_host(&mut self, victim: MemberId) {
         let gone = self
             .members
             .iter()
@@ -286,20 +287,20 @@ impl World {
         }
     }
 
-    fn split(&mut self, until_ms: u64) {
-        let all = self.present();
+    fn partition(&mut self, until_ms: u64) {
+        let all = self.member_ids();
         let side: BTreeSet<MemberId> = all
             .iter()
             .copied()
             .filter(|_| self.random.percent(50))
             .collect();
         self.links.split(&all, &side);
-        self.at_time(until_ms, Event::Heal);
+        self.schedule(until_ms, Event::Heal);
     }
 
     fn cut_one_way(&mut self, victim: MemberId, until_ms: u64) {
         let out = self.random.percent(50);
-        for other in self.present() {
+        for other in self.member_ids() {
             if other != victim && self.random.percent(70) {
                 let (from, to) = if out {
                     (victim, other)
@@ -309,10 +310,10 @@ impl World {
                 self.links.cut(from, to);
             }
         }
-        self.at_time(until_ms, Event::Heal);
+        self.schedule(until_ms, Event::Heal);
     }
 
-    fn some_majority(&mut self) -> Vec<MemberId> {
+    fn random_majority(&mut self) -> Vec<MemberId> {
         let mut voters: Vec<MemberId> = self.log.voters.iter().copied().collect();
         let spared = (voters.len() - 1) / 2;
         for _ in 0..spared {
@@ -323,7 +324,7 @@ impl World {
     }
 
     fn lose_majority(&mut self, until_ms: u64, frozen: bool) {
-        for member in self.some_majority() {
+        for member in self.random_majority() {
             if frozen {
                 self.freeze_daemon(member, until_ms);
             } else {
@@ -333,18 +334,18 @@ impl World {
     }
 
     /// Ends the fault phase and restores everything except permanently lost hosts.
-    pub fn faults_end(&mut self) {
+    pub fn end_faults(&mut self) {
         let now = self.now;
-        self.trace.say(now, format_args!("faults end"));
+        self.trace.record(now, format_args!("faults end"));
         self.links.heal();
         (
             self.slow_until_ms,
             self.slow_disk_until_ms,
             self.origin_down_until_ms,
         ) = (0, 0, 0);
-        for id in self.present() {
+        for id in self.member_ids() {
             if let Some(process) = &mut self.member_mut(id).host.process {
-                process.sick_until_ms = 0;
+                process.unhealthy_until_ms = 0;
             }
             self.member_mut(id).lags_until_ms = 0;
             match (self.member(id).off_until_ms, self.member(id).daemon) {
@@ -359,12 +360,12 @@ impl World {
     pub fn thaw(&mut self, id: MemberId) {
         let now = self.now;
         if let Daemon::Frozen { until_ms } = self.member(id).daemon
-            && (until_ms <= now || !self.faulty())
+            && (until_ms <= now || !self.in_fault_phase())
         {
             self.member_mut(id).daemon = Daemon::Up;
             // A thawed daemon resumes its loops immediately.
-            self.lap_leader(id);
-            self.lap_agent(id);
+            self.step_leader(id);
+            self.step_agent(id);
         }
     }
 
@@ -382,8 +383,8 @@ impl World {
         let allowed = member
             .host
             .installed
-            .is_some_and(|file| member.agent.disk.startable().contains(&file));
-        member.host.kept_running = allowed;
+            .is_some_and(|file| member.agent.disk.startable_binaries().contains(&file));
+        member.host.supervised = allowed;
         if allowed {
             self.start_database(id);
         }

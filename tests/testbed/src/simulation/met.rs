@@ -12,10 +12,10 @@ use super::coverage::Coverage;
 
 /// Situations that a long run must reach: accepted commands, rejection codes, safety checks (gates)
 /// that blocked a plan, and events on hosts.
-pub const WANTED: &[&str] = &[
+pub const REQUIRED_SITUATIONS: &[&str] = &[
     "HoldRolls",
     "ReleaseHold",
-    "KeepScope",
+    "PutScope",
     "DropScope",
     "ApprovePlan",
     "ReplaceAdmin",
@@ -53,35 +53,46 @@ pub const WANTED: &[&str] = &[
 
 impl Coverage {
     /// Records that this seed reached a situation. Each situation counts once per seed.
-    pub fn meets(&mut self, what: &'static str) {
-        self.met.insert(what, 1);
+    pub fn record_situation(&mut self, what: &'static str) {
+        self.situation_seeds.insert(what, 1);
     }
 
     /// Records the safety checks that block a plan. The slot check counts only while several plans
     /// are active.
-    pub fn waits_at<'a>(&mut self, codes: impl Iterator<Item = &'a str>, beside_another: bool) {
+    pub fn record_blocked_gates<'a>(
+        &mut self,
+        codes: impl Iterator<Item = &'a str>,
+        several_plans: bool,
+    ) {
         for code in codes {
             match code {
-                "gate_hold" => self.meets("gate_hold"),
-                "gate_window" => self.meets("gate_window"),
-                "gate_slot" if beside_another => self.meets("gate_slot beside another plan"),
+                "gate_hold" => self.record_situation("gate_hold"),
+                "gate_window" => self.record_situation("gate_window"),
+                "gate_slot" if several_plans => {
+                    self.record_situation("gate_slot beside another plan")
+                }
                 _ => {}
             }
         }
     }
 
     /// Counts an applied command, its result and the status transitions in its journal facts.
-    pub fn count(&mut self, command: &Command, result: &Result<Reply, Refusal>, facts: &[Record]) {
+    pub fn record_entry(
+        &mut self,
+        command: &Command,
+        result: &Result<Reply, Refusal>,
+        facts: &[Record],
+    ) {
         *self.commands.entry(command.name().to_owned()).or_default() += 1;
         if let Err(refusal) = result {
-            self.meets(refusal.code());
+            self.record_situation(refusal.code());
             *self.refusals.entry(refusal.code().to_owned()).or_default() += 1;
         }
         if result
             .as_ref()
             .is_ok_and(|reply| *reply != Reply::Unchanged)
         {
-            self.meets(command.name());
+            self.record_situation(command.name());
         }
         for record in facts {
             let edge = |from: &str, to: &str| (from.to_owned(), to.to_owned());
@@ -94,12 +105,12 @@ impl Coverage {
                             why.contains("went first") || why.starts_with("canar")
                         })
                     {
-                        self.meets("canaries wait for a word");
+                        self.record_situation("canaries wait for a word");
                     }
                     *self.plan_edges.entry(edge(from, to)).or_default() += 1
                 }
                 Fact::NodeStatus { from, to, .. } => {
-                    let (from, to) = (kind(from), kind(to));
+                    let (from, to) = (table_status(from), table_status(to));
                     if from != to {
                         *self.node_edges.entry(edge(from, to)).or_default() += 1;
                     }
@@ -107,11 +118,11 @@ impl Coverage {
                 Fact::PlanEdited { changes, .. }
                     if changes.iter().any(|one| one.starts_with("url")) =>
                 {
-                    self.meets("a release is fetched elsewhere");
+                    self.record_situation("a release is fetched elsewhere");
                 }
                 Fact::Answered { answer, .. } => {
                     if answer == "undrained" {
-                        self.meets("a drain's time is over");
+                        self.record_situation("a drain's time is over");
                     }
                     *self.answers.entry(answer.clone()).or_default() += 1
                 }
@@ -123,7 +134,10 @@ impl Coverage {
 
 /// Maps a node status to its name in the transition table, where every step from the grant to the
 /// end of the soak is `Updating`.
-fn kind(name: &str) -> &str {
-    let in_hand = name == "Granted" || progress::Step::TAKEN.iter().any(|step| step.name() == name);
-    if in_hand { "Updating" } else { name }
+fn table_status(name: &str) -> &str {
+    let is_updating = name == "Granted"
+        || progress::Step::GRANTED_STEPS
+            .iter()
+            .any(|step| step.name() == name);
+    if is_updating { "Updating" } else { name }
 }

@@ -22,12 +22,12 @@ use aegis_updates_core::state_machine::submission::Position;
 
 use super::coverage::Coverage;
 use super::invariants;
-use super::invariants::orders::Orders;
+use super::invariants::orders::CommandHistory;
 use super::invariants::scopes;
-use super::invariants::scopes::Look;
+use super::invariants::scopes::ScopeSample;
 use super::trace::Trace;
 use super::world::log::{Entry, Payload};
-use super::world::truth::Truth;
+use super::world::truth::GroundTruth;
 use crate::rules::{i02, i08, i14};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub struct Step<'a> {
 
 impl Step<'_> {
     /// Returns the actor's token ID, or its display name if it is not a token.
-    pub fn by(&self) -> String {
+    pub fn actor_id(&self) -> String {
         match self.actor {
             Principal::Token { id, .. } => id.clone(),
             other => other.to_string(),
@@ -66,7 +66,7 @@ impl Step<'_> {
             return None;
         };
         let plan = self.before?.plans.get(&grant.plan)?;
-        (grant.purpose == Purpose::Update && plan.takes_back.is_none()).then_some((grant, plan))
+        (grant.purpose == Purpose::Update && plan.rolls_back.is_none()).then_some((grant, plan))
     }
 }
 
@@ -78,7 +78,7 @@ pub struct Times {
     /// When each node's `since_run_ms` last changed, and its new value.
     pub since: BTreeMap<(PlanId, NodeName), (u64, u64)>,
     /// The rollback target that a node had reported when a plan accepted its drain permit.
-    pub went_from: BTreeMap<(PlanId, NodeName), Digest>,
+    pub rollback_targets: BTreeMap<(PlanId, NodeName), Digest>,
     /// When the newest proposed entry was appended.
     pub appended_ms: u64,
     /// The longest recent tick, from its append until its leader saw it committed: (duration, end
@@ -89,33 +89,33 @@ pub struct Times {
     /// When the newest entry was committed.
     pub committed_ms: u64,
     /// The longest recent period without a commit while a plan was active: (duration, end time).
-    pub silence: (u64, u64),
+    pub commit_gap: (u64, u64),
     /// The latest wall time that a majority of voters' clocks had reached at any append.
     pub wall_bound_ms: u64,
 }
 
 /// How long a delay counts as recent. The state machine reacts to a quorum loss in the next
 /// entries, at most a few ticks later.
-const LATELY_MS: u64 = 10_000;
+const RECENT_MS: u64 = 10_000;
 
 impl Times {
     pub const fn tick_ms(&self) -> u64 {
         self.tick.0
     }
 
-    pub fn tick_took(&mut self, took_ms: u64, now_ms: u64) {
+    pub fn record_tick(&mut self, took_ms: u64, now_ms: u64) {
         let (longest_ms, end_ms) = self.tick;
-        if now_ms - end_ms > LATELY_MS || took_ms > longest_ms {
+        if now_ms - end_ms > RECENT_MS || took_ms > longest_ms {
             self.tick = (took_ms, now_ms);
         }
     }
 
-    fn commits(&mut self, now_ms: u64, plan_was_live: bool) {
+    fn record_commit(&mut self, now_ms: u64, plan_was_live: bool) {
         let silent_ms = now_ms - self.committed_ms;
-        let (longest_ms, end_ms) = self.silence;
-        let over = now_ms - end_ms > LATELY_MS;
+        let (longest_ms, end_ms) = self.commit_gap;
+        let over = now_ms - end_ms > RECENT_MS;
         if plan_was_live && (over || silent_ms > longest_ms) {
-            self.silence = (silent_ms, now_ms);
+            self.commit_gap = (silent_ms, now_ms);
         }
         self.committed_ms = now_ms;
     }
@@ -135,8 +135,8 @@ pub struct Oracle {
     /// Nodes that an earlier plan had left out of service when the newest plan started.
     pub left_out: BTreeSet<NodeName>,
     /// What operators requested, tracked from accepted commands independently of the state.
-    pub orders: Orders,
-    looks: [Option<(BTreeSet<NodeName>, Look)>; 2],
+    pub orders: CommandHistory,
+    scope_statuses: [Option<(BTreeSet<NodeName>, ScopeSample)>; 2],
 }
 
 impl Oracle {
@@ -152,8 +152,8 @@ impl Oracle {
             plan_ended: None,
             journal: Vec::new(),
             left_out: BTreeSet::new(),
-            orders: Orders::default(),
-            looks: [None, None],
+            orders: CommandHistory::default(),
+            scope_statuses: [None, None],
         }
     }
 
@@ -161,19 +161,19 @@ impl Oracle {
         self.violation.as_ref()
     }
 
-    pub fn is_broken(&self) -> bool {
+    pub fn has_violation(&self) -> bool {
         self.violation.is_some()
     }
 
     /// Records a violation. Only the first is retained, because later ones usually follow from it.
-    pub fn broken(&mut self, invariant: &'static str, detail: String) {
+    pub fn record_violation(&mut self, invariant: &'static str, detail: String) {
         self.violation
             .get_or_insert(Violation { invariant, detail });
     }
 
     /// Applies one entry and checks the invariants. If a host's report or permit request was
     /// rejected, returns the input that notifies the host.
-    pub fn sees(
+    pub fn apply_entry(
         &mut self,
         now_ms: u64,
         position: Position,
@@ -197,14 +197,16 @@ impl Oracle {
             Payload::Submission(submission) => submission,
         };
         let command = &submission.command;
-        let keeps = is_judged_by_before(command) || submission_actor(&submission.actor).is_none();
-        let before = keeps.then(|| self.state.clone());
-        self.times.commits(now_ms, self.state.live_plan().is_some());
+        let needs_before =
+            needs_previous_state(command) || submission_actor(&submission.actor).is_none();
+        let before = needs_before.then(|| self.state.clone());
+        self.times
+            .record_commit(now_ms, self.state.live_plan().is_some());
         let Outcome { result, facts } = apply(&mut self.state, position, submission);
-        self.note_begin(&facts);
-        note(&mut self.times, &self.state, now_ms);
-        coverage.count(command, &result, &facts);
-        say(trace, now_ms, position, command, &result, &facts);
+        self.record_plan_start(&facts);
+        update_times(&mut self.times, &self.state, now_ms);
+        coverage.record_entry(command, &result, &facts);
+        trace_entry(trace, now_ms, position, command, &result, &facts);
         let step = Step {
             now_ms,
             appended_ms: entry.appended_ms,
@@ -216,57 +218,57 @@ impl Oracle {
             facts: &facts,
             times: &self.times,
         };
-        let broken = invariants::judge(&step, &mut self.orders)
-            .or_else(|| of_the_machine(&self.state, &result, self.left_out.len()));
+        let broken = invariants::check(&step, &mut self.orders)
+            .or_else(|| check_state_machine(&self.state, &result, self.left_out.len()));
         self.times.appended_ms = entry.appended_ms;
         if matches!(command, Command::Tick(_)) {
-            self.times.tick_took(now_ms - entry.appended_ms, now_ms);
+            self.times.record_tick(now_ms - entry.appended_ms, now_ms);
         }
         if let Some((invariant, detail)) = broken {
-            let told = format!("entry {} {}: {detail}", position.index, command.name());
-            self.broken(invariant, told);
+            let message = format!("entry {} {}: {detail}", position.index, command.name());
+            self.record_violation(invariant, message);
         }
         let nodes = self.state.nodes.iter();
         let nodes = nodes.map(|(name, node)| (name, node.generation));
-        if let Err(detail) = i08::grow(&mut self.generations, nodes) {
-            self.broken("I8", detail);
+        if let Err(detail) = i08::check_generations_increase(&mut self.generations, nodes) {
+            self.record_violation("I8", detail);
         }
         if !(matches!(command, Command::Tick(_)) && facts.is_empty()) {
-            self.note_standings(coverage);
+            self.check_scope_statuses(coverage);
         }
-        self.note_ends(&facts, before.as_ref());
+        self.record_endings(&facts, before.as_ref());
         self.journal.extend(facts);
-        refused(submission_actor(&submission.actor), command, &result)
+        rejection_input(submission_actor(&submission.actor), command, &result)
     }
 
     /// Checks and counts the status transitions of two scopes: the whole cluster and its first
     /// half.
-    fn note_standings(&mut self, coverage: &mut Coverage) {
+    fn check_scope_statuses(&mut self, coverage: &mut Coverage) {
         let names = self.state.nodes.keys();
         let (all, half) = (names.clone(), names.take(self.state.nodes.len() / 2));
         let scopes: [BTreeSet<NodeName>; 2] = [all.cloned().collect(), half.cloned().collect()];
         for (at, nodes) in scopes.into_iter().enumerate() {
-            let now = Look::at(&self.state, &nodes);
-            let before = self.looks[at].replace((nodes.clone(), now));
+            let now = ScopeSample::at(&self.state, &nodes);
+            let before = self.scope_statuses[at].replace((nodes.clone(), now));
             // If the set of nodes changed, this is a different scope and not a transition.
             let Some((_, before)) = before.filter(|(of, was)| *of == nodes && *was != now) else {
                 continue;
             };
             match (
                 scopes::transition(&before, &now),
-                scopes::product(&before, &now),
+                scopes::check_product(&before, &now),
             ) {
                 (Ok(edge), Ok(edges)) => {
                     for edge in edge.into_iter().chain(edges) {
                         *coverage.scope_edges.entry(edge).or_default() += 1;
                     }
                 }
-                (Err(detail), _) | (_, Err(detail)) => self.broken("scope", detail),
+                (Err(detail), _) | (_, Err(detail)) => self.record_violation("scope", detail),
             }
         }
     }
 
-    fn note_begin(&mut self, facts: &[Record]) {
+    fn record_plan_start(&mut self, facts: &[Record]) {
         let begins = |record: &Record| matches!(&record.fact, Fact::PlanStatus { from, .. } if from == "Pending");
         if facts.iter().any(begins) {
             let out = self.state.nodes.values().filter(|node| node.slot.is_some());
@@ -274,7 +276,7 @@ impl Oracle {
         }
     }
 
-    fn note_ends(&mut self, facts: &[Record], before: Option<&State>) {
+    fn record_endings(&mut self, facts: &[Record], before: Option<&State>) {
         for record in facts {
             match &record.fact {
                 Fact::NodeRemoved { node } => {
@@ -297,7 +299,7 @@ impl Oracle {
         }
     }
 
-    pub fn removed_members(&mut self) -> Vec<MemberId> {
+    pub fn take_removed_members(&mut self) -> Vec<MemberId> {
         std::mem::take(&mut self.removed)
     }
 
@@ -310,36 +312,38 @@ impl Oracle {
     }
 
     /// Checks I14: all members have the same state digest at the same index.
-    pub fn compare(&mut self, member: MemberId, index: usize, digest: Result<Digest, String>) {
+    pub fn check_digest(&mut self, member: MemberId, index: usize, digest: Result<Digest, String>) {
         match digest {
-            Err(error) => self.broken("I14", format!("member {member} at {index}: {error}")),
+            Err(error) => {
+                self.record_violation("I14", format!("member {member} at {index}: {error}"))
+            }
             Ok(digest) => {
                 let known = *self.digests.entry(index).or_insert(digest);
-                if let Err(detail) = i14::judge(member, index, known, digest) {
-                    self.broken("I14", detail);
+                if let Err(detail) = i14::check_digests_match(member, index, known, digest) {
+                    self.record_violation("I14", detail);
                 }
             }
         }
     }
 
     /// Checks I2: plans never had more than `allowed` serving nodes down at once.
-    pub fn down_by_plan(&mut self, truth: &Truth, allowed: usize) {
-        if let Err(detail) = i02::judge(&truth.down_most, allowed) {
-            self.broken("I2", detail);
+    pub fn check_disruption_budget(&mut self, truth: &GroundTruth, allowed: usize) {
+        if let Err(detail) = i02::check_down_count(&truth.peak_down, allowed) {
+            self.record_violation("I2", detail);
         }
     }
 
     /// Checks I22 for a permit, given how long ago a quorum last acknowledged the leader.
-    pub fn permit_appended(&mut self, quorum_age_ms: u64) {
-        if let Err(detail) = invariants::i22::quorum_behind(quorum_age_ms) {
-            self.broken("I22", detail);
+    pub fn check_permit_quorum(&mut self, quorum_age_ms: u64) {
+        if let Err(detail) = invariants::i22::check_quorum_ack_age(quorum_age_ms) {
+            self.record_violation("I22", detail);
         }
     }
 
     /// Collects the violations that the ground truth has recorded.
-    pub fn take_wrongs(&mut self, truth: &mut Truth) {
-        for (invariant, detail) in truth.wrong.drain(..) {
-            self.broken(invariant, detail);
+    pub fn collect_violations(&mut self, truth: &mut GroundTruth) {
+        for (invariant, detail) in truth.violations.drain(..) {
+            self.record_violation(invariant, detail);
         }
     }
 }
@@ -349,7 +353,7 @@ impl Oracle {
 ///
 /// `left_out` nodes were out of service before the plan started. They may exceed its budget,
 /// because the plan may be meant to repair them.
-fn of_the_machine(
+fn check_state_machine(
     state: &State,
     result: &Result<Reply, Refusal>,
     left_out: usize,
@@ -366,7 +370,7 @@ fn of_the_machine(
 }
 
 /// Updates the timings and rollback targets in `times` after an entry.
-fn note(times: &mut Times, state: &State, now_ms: u64) {
+fn update_times(times: &mut Times, state: &State, now_ms: u64) {
     for plan in state.plans.values().filter(|plan| !plan.status.is_final()) {
         let progressed = times
             .progressed
@@ -384,7 +388,7 @@ fn note(times: &mut Times, state: &State, now_ms: u64) {
                 *since = (now_ms, node.since_run_ms);
             }
             if let Some(target) = node.rollback_target.as_ref().filter(|_| node.permitted) {
-                let went_from = &mut times.went_from;
+                let went_from = &mut times.rollback_targets;
                 let key = (plan.id, name.clone());
                 went_from.entry(key).or_insert(target.digest);
             }
@@ -400,7 +404,7 @@ fn submission_actor(actor: &Principal) -> Option<MemberId> {
 }
 
 /// Converts a rejection into the input that the proposing host receives, if any.
-fn refused(
+fn rejection_input(
     actor: Option<MemberId>,
     command: &Command,
     result: &Result<Reply, Refusal>,
@@ -423,7 +427,7 @@ fn refused(
     Some((actor?, input))
 }
 
-fn say(
+fn trace_entry(
     trace: &mut Trace,
     now_ms: u64,
     position: Position,
@@ -440,11 +444,11 @@ fn say(
         leader,
     } = position;
     match result {
-        Ok(_) => trace.say(
+        Ok(_) => trace.record(
             now_ms,
             format_args!("{index}@{term}/{leader} {}", command.name()),
         ),
-        Err(refusal) => trace.say(
+        Err(refusal) => trace.record(
             now_ms,
             format_args!(
                 "{index}@{term}/{leader} {} REFUSED {refusal:?}",
@@ -461,18 +465,18 @@ fn say(
                 goal,
                 first,
                 ..
-            } => trace.say(
+            } => trace.record(
                 now_ms,
                 format_args!("    taken {node} {goal} {generation} of {plan} first={first}"),
             ),
-            other => trace.say(now_ms, format_args!("    {other:?}")),
+            other => trace.record(now_ms, format_args!("    {other:?}")),
         }
     }
 }
 
 /// Returns whether checking this member command needs the previous state. Commands from other
 /// actors always do.
-const fn is_judged_by_before(command: &Command) -> bool {
+const fn needs_previous_state(command: &Command) -> bool {
     matches!(
         command,
         Command::Grant(_)

@@ -12,13 +12,13 @@ use aegis_updates_core::plans::strategy::{
     OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Order, Strategy,
 };
 
-use super::invariants::programs::Verdict;
+use super::invariants::programs::CheckOutcome;
 use super::random::Random;
-use super::world::host::{Behaviour, Release, Shelf};
+use super::world::host::{Behaviour, Catalog, Release};
 
 /// The parameters of one simulated run.
 #[derive(Debug, Clone)]
-pub struct Setting {
+pub struct WorldConfig {
     pub hosts: usize,
     pub voters: usize,
     pub strategy: Strategy,
@@ -26,23 +26,23 @@ pub struct Setting {
     pub grace_ms: u64,
     pub election_ms: u64,
     /// The binary that every host runs at the start.
-    pub old: Digest,
+    pub initial_binary: Digest,
     /// The releases of the first and the second plan.
-    pub asked: Vec<Asked>,
-    pub shelf: Shelf,
+    pub releases: Vec<Asked>,
+    pub catalog: Catalog,
     pub zones: bool,
     /// Fault frequency, as a percentage of the normal rate.
     pub fault_rate: u64,
     pub faults_end_ms: u64,
     /// The operator also issues optional commands, such as pause, cancel and rollback.
-    pub operator_acts: bool,
+    pub operator_intervenes: bool,
     /// Databases can serve clients before their peers have seen them rejoin.
     pub serves_alone: bool,
     /// The cluster is at version 2, which enables data checks in plans.
     pub checks_data: bool,
     pub colleagues: Vec<Colleague>,
     /// A lasting failure of one host's post-soak checks: host index, verdict and end time.
-    pub objection: Option<(usize, Verdict, u64)>,
+    pub failing_check: Option<(usize, CheckOutcome, u64)>,
 }
 
 /// An optional actor that issues commands alongside the operator.
@@ -57,25 +57,27 @@ pub enum Colleague {
     Intruder,
 }
 
-impl Setting {
-    pub fn draw(random: &mut Random) -> Self {
+impl WorldConfig {
+    pub fn generate(random: &mut Random) -> Self {
         let hosts: usize = *random.pick(&[2, 3, 3, 3, 4, 5, 5]).unwrap_or(&3);
         let voters = if hosts.is_multiple_of(2) {
             hosts - 1
         } else {
             hosts
         };
-        let mut shelf = Shelf::new();
-        let old = shelve(&mut shelf, "1.0.0", Behaviour::Good, BTreeMap::new());
+        let mut catalog = Catalog::new();
+        let old = add_release(&mut catalog, "1.0.0", Behaviour::Good, BTreeMap::new());
         let mut asked = vec![
-            release(random, &mut shelf, "1.1.0", hosts),
-            release(random, &mut shelf, "1.2.0", hosts),
+            release(random, &mut catalog, "1.1.0", hosts),
+            release(random, &mut catalog, "1.2.0", hosts),
         ];
-        let mut form = 0;
+        let mut data_format = 0;
         for asked in &mut asked {
-            form += u8::from(random.percent(12));
-            asked.back_up_data = form > 0;
-            shelf.entry(asked.sha256).and_modify(|new| new.form = form);
+            data_format += u8::from(random.percent(12));
+            asked.back_up_data = data_format > 0;
+            catalog
+                .entry(asked.sha256)
+                .and_modify(|new| new.data_format = data_format);
         }
         let hard_fork = random.percent(8);
         let mut setting = Self {
@@ -87,31 +89,31 @@ impl Setting {
             },
             grace_ms: random.between(6, 10) * 1000,
             election_ms: random.between(300, 1000),
-            old,
-            asked,
-            shelf,
+            initial_binary: old,
+            releases: asked,
+            catalog,
             zones: random.percent(20),
             fault_rate: *random.pick(&[0, 30, 100, 100, 200]).unwrap_or(&100),
             faults_end_ms: random.between(60, 150) * 1000,
-            operator_acts: random.percent(50),
+            operator_intervenes: random.percent(50),
             serves_alone: random.percent(50),
             checks_data: false,
             colleagues: Vec::new(),
-            objection: None,
+            failing_check: None,
         };
         setting.strategy.snapshot = random.percent(8);
         if !hard_fork && random.percent(25) {
-            for asked in &mut setting.asked {
+            for asked in &mut setting.releases {
                 asked.irreversible = std::mem::take(&mut asked.back_up_data);
             }
-            setting.strategy.snapshot |= form > 0 && setting.operator_acts;
+            setting.strategy.snapshot |= data_format > 0 && setting.operator_intervenes;
         }
-        setting.draw_the_rest(random);
+        setting.generate_optional_features(random);
         setting
     }
 
     /// Draws the optional features. Each appears in few seeds, because most of them block plans.
-    fn draw_the_rest(&mut self, random: &mut Random) {
+    fn generate_optional_features(&mut self, random: &mut Random) {
         let colleagues = [
             (Colleague::Holds, 10),
             (Colleague::Overrides, 15),
@@ -121,10 +123,10 @@ impl Setting {
             (Colleague::Caches, 10),
             (Colleague::Intruder, 8),
         ];
-        let there = colleagues
+        let enabled = colleagues
             .into_iter()
             .filter(|(_, share)| random.percent(*share));
-        self.colleagues = there.map(|(colleague, _)| colleague).collect();
+        self.colleagues = enabled.map(|(colleague, _)| colleague).collect();
         let strategy = &mut self.strategy;
         if random.percent(8) {
             // The virtual wall clock starts at 20:26:40.
@@ -138,22 +140,23 @@ impl Setting {
         strategy.canary *= random.between(1, 2) as u32;
         if random.percent(8) {
             let host = random.between(0, self.hosts as u64 - 1) as usize;
-            let verdict = [Verdict::No, Verdict::Silence][random.between(0, 1) as usize];
-            self.objection = Some((host, verdict, random.between(30, 60) * 1_000));
+            let verdict =
+                [CheckOutcome::Failed, CheckOutcome::NoResult][random.between(0, 1) as usize];
+            self.failing_check = Some((host, verdict, random.between(30, 60) * 1_000));
         }
     }
 }
 
 /// Returns a fixed configuration for scenarios, with two good releases and no random faults.
-pub fn plain(hosts: usize) -> Setting {
-    let mut shelf = Shelf::new();
-    let old = shelve(&mut shelf, "1.0.0", Behaviour::Good, BTreeMap::new());
+pub fn fixed_config(hosts: usize) -> WorldConfig {
+    let mut catalog = Catalog::new();
+    let old = add_release(&mut catalog, "1.0.0", Behaviour::Good, BTreeMap::new());
     let mut asked = Vec::new();
     for version in ["1.1.0", "1.2.0"] {
-        let digest = shelve(&mut shelf, version, Behaviour::Good, BTreeMap::new());
-        asked.extend(wanted(version, digest));
+        let digest = add_release(&mut catalog, version, Behaviour::Good, BTreeMap::new());
+        asked.extend(release_spec(version, digest));
     }
-    Setting {
+    WorldConfig {
         hosts,
         voters: if hosts.is_multiple_of(2) {
             hosts - 1
@@ -170,26 +173,26 @@ pub fn plain(hosts: usize) -> Setting {
         },
         grace_ms: 6_000,
         election_ms: 500,
-        old,
-        asked,
-        shelf,
+        initial_binary: old,
+        releases: asked,
+        catalog,
         zones: false,
         fault_rate: 0,
         faults_end_ms: 30_000,
-        operator_acts: false,
+        operator_intervenes: false,
         serves_alone: false,
         colleagues: Vec::new(),
-        objection: None,
+        failing_check: None,
         checks_data: false,
     }
 }
 
 /// Adds a release to the catalog and returns its digest.
-pub fn shelve(
-    shelf: &mut Shelf,
+pub fn add_release(
+    catalog: &mut Catalog,
     version: &str,
-    usual: Behaviour,
-    on: BTreeMap<usize, Behaviour>,
+    default_behaviour: Behaviour,
+    overrides: BTreeMap<usize, Behaviour>,
 ) -> Digest {
     let digest = Digest::of(version.as_bytes());
     let binary = Binary {
@@ -198,15 +201,15 @@ pub fn shelve(
     };
     let release = Release {
         binary,
-        form: 0,
-        usual,
-        on,
+        data_format: 0,
+        default_behaviour,
+        overrides,
     };
-    shelf.insert(digest, release);
+    catalog.insert(digest, release);
     digest
 }
 
-fn wanted(version: &str, sha256: Digest) -> Option<Asked> {
+fn release_spec(version: &str, sha256: Digest) -> Option<Asked> {
     Some(Asked {
         version: version.parse().ok()?,
         url: format!("http://origin/{version}"),
@@ -219,7 +222,7 @@ fn wanted(version: &str, sha256: Digest) -> Option<Asked> {
 }
 
 /// Adds a release that is good (70%), bad on every host (10%) or bad on one host (20%).
-fn release(random: &mut Random, shelf: &mut Shelf, version: &str, hosts: usize) -> Asked {
+fn release(random: &mut Random, catalog: &mut Catalog, version: &str, hosts: usize) -> Asked {
     let bad = *random
         .pick(&[
             Behaviour::NeverHealthy,
@@ -233,7 +236,7 @@ fn release(random: &mut Random, shelf: &mut Shelf, version: &str, hosts: usize) 
             Behaviour::Slow { ms: 30_000 },
         ])
         .unwrap_or(&Behaviour::NeverHealthy);
-    let (usual, on) = match random.between(0, 9) {
+    let (default_behaviour, overrides) = match random.between(0, 9) {
         0..=6 => (Behaviour::Good, BTreeMap::new()),
         7 => (bad, BTreeMap::new()),
         _ => {
@@ -241,9 +244,9 @@ fn release(random: &mut Random, shelf: &mut Shelf, version: &str, hosts: usize) 
             (Behaviour::Good, BTreeMap::from([(host, bad)]))
         }
     };
-    let sha256 = shelve(shelf, version, usual, on);
+    let sha256 = add_release(catalog, version, default_behaviour, overrides);
     // The versions above are well-formed.
-    wanted(version, sha256).unwrap_or_else(|| unreachable!("{version} is a version"))
+    release_spec(version, sha256).unwrap_or_else(|| unreachable!("{version} is a version"))
 }
 
 fn strategy(random: &mut Random, hosts: usize) -> Strategy {

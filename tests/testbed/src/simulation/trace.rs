@@ -25,7 +25,7 @@ impl Trace {
         }
     }
 
-    pub fn say(&mut self, now_ms: u64, what: std::fmt::Arguments<'_>) {
+    pub fn record(&mut self, now_ms: u64, what: std::fmt::Arguments<'_>) {
         self.line.clear();
         // Writing to a string does not fail.
         let _ = write!(self.line, "{now_ms:>8} {what}");

@@ -9,12 +9,12 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::http::request_within;
+use super::http::request_with_timeout;
 use super::ports::{Port, lease};
 use super::wait::{wait_for, wait_until};
 
 /// Generous, because Chrome starts slowly on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(90);
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(90);
 /// The name, width, height and device scale factor of each screenshot size.
 const SCREENS: [(&str, u32, u32, u32); 2] = [("phone", 390, 844, 2), ("wide", 1280, 800, 1)];
 
@@ -56,32 +56,39 @@ impl Browser {
         let wanted = json!({ "capabilities": { "alwaysMatch": {
             "goog:chromeOptions": { "args": flags },
         } } });
-        let asked = async || browser.post("/session", &wanted).await.ok();
-        let opened = wait_for(PATIENCE, "a browser opens", asked).await;
+        let open_session = async || browser.post("/session", &wanted).await.ok();
+        let opened = wait_for(BROWSER_TIMEOUT, "a browser opens", open_session).await;
         let session = opened["sessionId"].as_str();
         browser.session = session.unwrap_or_else(|| panic!("{opened}")).to_owned();
         Some(browser)
     }
 
     async fn post(&self, path: &str, body: &Value) -> Result<Value, String> {
-        let answer = request_within(PATIENCE, "POST", &self.port.address(), path, Some(body)).await;
-        Ok(answer?.json()["value"].take())
+        let response = request_with_timeout(
+            BROWSER_TIMEOUT,
+            "POST",
+            &self.port.address(),
+            path,
+            Some(body),
+        )
+        .await;
+        Ok(response?.json()["value"].take())
     }
 
-    async fn say(&self, what: &str, body: Value) -> Value {
+    async fn command(&self, what: &str, body: Value) -> Value {
         let path = format!("/session/{}{what}", self.session);
         self.post(&path, &body).await.unwrap()
     }
 
     /// Performs `action` on the element at `xpath`, retrying until the element exists and accepts
     /// it.
-    async fn with(&self, xpath: &str, act: &str, body: Value) {
-        let place = json!({ "using": "xpath", "value": xpath });
-        wait_for(PATIENCE, xpath, async || {
-            let found = self.say("/element", place.clone()).await;
+    async fn with_element(&self, xpath: &str, action: &str, body: Value) {
+        let locator = json!({ "using": "xpath", "value": xpath });
+        wait_for(BROWSER_TIMEOUT, xpath, async || {
+            let found = self.command("/element", locator.clone()).await;
             let id = found.as_object()?.values().next()?.as_str()?.to_owned();
             let done = self
-                .say(&format!("/element/{id}/{act}"), body.clone())
+                .command(&format!("/element/{id}/{action}"), body.clone())
                 .await;
             done.is_null().then_some(())
         })
@@ -89,68 +96,69 @@ impl Browser {
     }
 
     pub async fn open(&self, address: &str) {
-        self.say("/url", json!({ "url": format!("http://{address}/") }))
+        self.command("/url", json!({ "url": format!("http://{address}/") }))
             .await;
     }
 
     pub async fn sign_in(&self, address: &str, token: &str) {
         self.open(address).await;
-        self.write("token", token).await;
+        self.type_into("token", token).await;
         self.click("Sign in").await;
     }
 
     pub async fn click(&self, button: &str) {
         let xpath = format!("//button[starts-with(normalize-space(), '{button}')]");
-        self.with(&xpath, "click", json!({})).await;
+        self.with_element(&xpath, "click", json!({})).await;
     }
 
-    async fn write(&self, field: &str, text: &str) {
+    async fn type_into(&self, field: &str, text: &str) {
         let xpath = format!("//*[@id='{field}']");
-        self.with(&xpath, "value", json!({ "text": text })).await;
+        self.with_element(&xpath, "value", json!({ "text": text }))
+            .await;
     }
 
     /// Clicks a button, enters a reason in the dialog and confirms it.
-    pub async fn act(&self, button: &str, reason: &str) {
+    pub async fn confirm_action(&self, button: &str, reason: &str) {
         self.click(button).await;
-        self.write("reason", reason).await;
+        self.type_into("reason", reason).await;
         let confirm = "//dialog//button[@value='yes']";
-        self.with(confirm, "click", json!({})).await;
+        self.with_element(confirm, "click", json!({})).await;
     }
 
     /// Evaluates a JavaScript expression in the page.
-    pub async fn value(&self, expression: &str) -> Value {
+    pub async fn evaluate(&self, expression: &str) -> Value {
         let script = json!({ "script": format!("return {expression}"), "args": [] });
-        self.say("/execute/sync", script).await
+        self.command("/execute/sync", script).await
     }
 
     /// Waits until the page shows the given text.
-    pub async fn reads(&self, words: &str) {
-        wait_until(PATIENCE, words, async || {
-            let text = self.value("document.body.innerText").await;
-            text.as_str().is_some_and(|text| text.contains(words))
+    pub async fn wait_for_text(&self, expected: &str) {
+        wait_until(BROWSER_TIMEOUT, expected, async || {
+            let text = self.evaluate("document.body.innerText").await;
+            text.as_str().is_some_and(|text| text.contains(expected))
         })
         .await;
     }
 
     /// Writes full-page screenshots to `target/page/STATE-phone.png` and `STATE-wide.png`. Panics
     /// if the page overflows the screen horizontally.
-    pub async fn photograph(&self, state: &str) {
+    pub async fn screenshot(&self, state: &str) {
         let directory = super::profile_directory().with_file_name("page");
         std::fs::create_dir_all(&directory).unwrap();
-        let tools = async |command: &str, params: Value| {
+        let devtools = async |command: &str, params: Value| {
             let body = json!({ "cmd": command, "params": params });
-            self.say("/goog/cdp/execute", body).await
+            self.command("/goog/cdp/execute", body).await
         };
         for (screen, width, height, scale) in SCREENS {
             let size = json!({ "width": width, "height": height, "deviceScaleFactor": scale, "mobile": scale > 1 });
-            tools("Emulation.setDeviceMetricsOverride", size).await;
+            devtools("Emulation.setDeviceMetricsOverride", size).await;
             let whole = json!({ "captureBeyondViewport": true });
-            let image = tools("Page.captureScreenshot", whole).await;
+            let image = devtools("Page.captureScreenshot", whole).await;
             let image = BASE64_STANDARD.decode(image["data"].as_str().unwrap());
             let path = directory.join(format!("{state}-{screen}.png"));
             std::fs::write(&path, image.unwrap()).unwrap();
             println!("measure page: {}", path.display());
-            let needed = self.value("document.documentElement.scrollWidth").await;
+            let needed = self.evaluate("document.documentElement.scrollWidth").await;
             assert!(
                 needed.as_u64().unwrap() <= width.into(),
                 "the page for {state} overflows the screen: it is {needed} px wide"

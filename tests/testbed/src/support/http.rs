@@ -7,18 +7,18 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use serde_json::Value;
 
-use crate::wire::Link;
+use crate::wire::Connection;
 
 /// Longer than any response that a test waits for deliberately.
-const LIMIT: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     pub body: Bytes,
 }
 
-impl Answer {
+impl HttpResponse {
     /// Parses the body as JSON, or returns `Null` if it is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
@@ -34,41 +34,41 @@ pub async fn request(
     address: &str,
     path: &str,
     body: Option<&Value>,
-) -> Result<Answer, String> {
-    request_with(method, address, path, body, &[]).await
+) -> Result<HttpResponse, String> {
+    request_with_headers(method, address, path, body, &[]).await
 }
 
-pub async fn request_with(
+pub async fn request_with_headers(
     method: &str,
     address: &str,
     path: &str,
     body: Option<&Value>,
     headers: &[(&str, &str)],
-) -> Result<Answer, String> {
-    let answer = exchange(LIMIT, method, address, path, body, headers).await;
-    answer.map_err(|error| format!("{method} {address}{path}: {error}"))
+) -> Result<HttpResponse, String> {
+    let response = exchange(REQUEST_TIMEOUT, method, address, path, body, headers).await;
+    response.map_err(|error| format!("{method} {address}{path}: {error}"))
 }
 
 /// Like `request`, but with a custom timeout for slow servers.
-pub async fn request_within(
-    limit: Duration,
+pub async fn request_with_timeout(
+    timeout: Duration,
     method: &str,
     address: &str,
     path: &str,
     body: Option<&Value>,
-) -> Result<Answer, String> {
-    let answer = exchange(limit, method, address, path, body, &[]).await;
-    answer.map_err(|error| format!("{method} {address}{path}: {error}"))
+) -> Result<HttpResponse, String> {
+    let response = exchange(timeout, method, address, path, body, &[]).await;
+    response.map_err(|error| format!("{method} {address}{path}: {error}"))
 }
 
 async fn exchange(
-    limit: Duration,
+    timeout: Duration,
     method: &str,
     address: &str,
     path: &str,
     body: Option<&Value>,
     headers: &[(&str, &str)],
-) -> Result<Answer, Box<dyn std::error::Error + Send + Sync>> {
+) -> Result<HttpResponse, Box<dyn std::error::Error + Send + Sync>> {
     let mut request = hyper::Request::builder()
         .method(method)
         .uri(path)
@@ -80,10 +80,10 @@ async fn exchange(
     }
     let body = body.map(Value::to_string).unwrap_or_default();
     let request = request.body(Full::new(Bytes::from(body)))?;
-    let mut link = Link::connect(address, limit).await?;
-    let answer = link.exchange(request, limit).await?;
-    Ok(Answer {
-        status: answer.status().as_u16(),
-        body: answer.into_body(),
+    let mut connection = Connection::connect(address, timeout).await?;
+    let response = connection.send(request, timeout).await?;
+    Ok(HttpResponse {
+        status: response.status().as_u16(),
+        body: response.into_body(),
     })
 }

@@ -10,17 +10,17 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
-use super::http::{self, Answer};
+use super::http::{self, HttpResponse};
 use super::ports::{self, Port};
 use super::wait::{wait_for, wait_until};
 
 /// Generous, because the machine may be busy with other tests.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const NODE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node's name, port, files and peers. It outlives the node's process, so the node can be
 /// restarted.
 #[derive(Debug)]
-pub struct Place {
+pub struct NodeSetup {
     pub id: String,
     pub port: Port,
     pub data_dir: PathBuf,
@@ -29,7 +29,7 @@ pub struct Place {
     pub environment: Vec<(&'static str, String)>,
 }
 
-impl Place {
+impl NodeSetup {
     /// Sets up the node `id` with its data and log under `root`. Short intervals let peers find
     /// each other within tenths of a second.
     pub fn new(root: &Path, id: &str) -> Self {
@@ -50,19 +50,19 @@ impl Place {
 
     /// Sets up `count` nodes, named from `n1`, as peers of each other.
     pub fn cluster(root: &Path, count: usize) -> Vec<Self> {
-        let mut places: Vec<Self> = (1..=count)
+        let mut setups: Vec<Self> = (1..=count)
             .map(|number| Self::new(root, &format!("n{number}")))
             .collect();
-        let addresses: Vec<String> = places.iter().map(|place| place.port.address()).collect();
-        for place in &mut places {
-            let own = place.port.address();
-            place.peers = addresses
+        let addresses: Vec<String> = setups.iter().map(|setup| setup.port.address()).collect();
+        for setup in &mut setups {
+            let own = setup.port.address();
+            setup.peers = addresses
                 .iter()
                 .filter(|address| **address != own)
                 .cloned()
                 .collect();
         }
-        places
+        setups
     }
 
     /// Returns the node's command-line arguments.
@@ -108,19 +108,19 @@ impl Place {
             .kill_on_drop(true)
             .spawn()
             .unwrap_or_else(|error| panic!("cannot start {}: {error}", executable.display()));
-        Node { place: self, child }
+        Node { setup: self, child }
     }
 
     /// Starts the node and waits until it is healthy.
     pub async fn start_healthy(&self, executable: &Path) -> Node<'_> {
         let node = self.start(executable);
-        node.place.wait_healthy().await;
+        node.setup.wait_healthy().await;
         node
     }
 
     pub async fn wait_healthy(&self) {
         wait_until(
-            PATIENCE,
+            NODE_TIMEOUT,
             &format!("{} is healthy; its log: {}", self.id, self.log.display()),
             || self.is_healthy(),
         )
@@ -128,23 +128,23 @@ impl Place {
     }
 
     pub async fn is_healthy(&self) -> bool {
-        self.health()
-            .await
-            .is_some_and(|answer| answer.status == 200 && answer.json()["status"] == "healthy")
+        self.health().await.is_some_and(|response| {
+            response.status == 200 && response.json()["status"] == "healthy"
+        })
     }
 
     /// Requests `/health`. Returns `None` if the node is unreachable.
-    pub async fn health(&self) -> Option<Answer> {
+    pub async fn health(&self) -> Option<HttpResponse> {
         self.get("/health").await
     }
 
-    pub async fn get(&self, path: &str) -> Option<Answer> {
+    pub async fn get(&self, path: &str) -> Option<HttpResponse> {
         http::request("GET", &self.port.address(), path, None)
             .await
             .ok()
     }
 
-    pub async fn post(&self, path: &str, body: &Value) -> Option<Answer> {
+    pub async fn post(&self, path: &str, body: &Value) -> Option<HttpResponse> {
         http::request("POST", &self.port.address(), path, Some(body))
             .await
             .ok()
@@ -155,26 +155,26 @@ impl Place {
         let body = json!({ "key": key, "value": value });
         self.post("/api/v1/kv/keys", &body)
             .await
-            .is_some_and(|answer| answer.status == 200)
+            .is_some_and(|response| response.status == 200)
     }
 
     /// Returns the value of a key, or `None` if it is missing or the node is unreachable.
     pub async fn read(&self, key: &str) -> Option<String> {
-        let answer = self.get(&format!("/api/v1/kv/keys/{key}")).await?;
-        (answer.status == 200).then(|| answer.json()["value"].as_str().map(str::to_owned))?
+        let response = self.get(&format!("/api/v1/kv/keys/{key}")).await?;
+        (response.status == 200).then(|| response.json()["value"].as_str().map(str::to_owned))?
     }
 
     /// Injects or clears a fault in the running node.
     pub async fn set_fault(&self, fault: &str) {
-        let answer = self
+        let response = self
             .post("/fault", &json!({ "fault": fault }))
             .await
             .expect("the node responds");
         assert_eq!(
-            answer.status,
+            response.status,
             200,
             "the fault {fault} was rejected: {}",
-            answer.text()
+            response.text()
         );
     }
 
@@ -201,7 +201,7 @@ impl Place {
 /// A running reference node. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Node<'a> {
-    pub place: &'a Place,
+    pub setup: &'a NodeSetup,
     child: Child,
 }
 
@@ -229,9 +229,9 @@ impl Node<'_> {
 
     /// Waits for the process to exit and returns `Ok(code)` or `Err(signal)`, or `None` on a
     /// timeout.
-    pub async fn exit(&mut self, limit: Duration) -> Option<Result<i32, i32>> {
+    pub async fn exit(&mut self, timeout: Duration) -> Option<Result<i32, i32>> {
         use std::os::unix::process::ExitStatusExt;
-        let status = tokio::time::timeout(limit, self.child.wait())
+        let status = tokio::time::timeout(timeout, self.child.wait())
             .await
             .ok()?
             .expect("the node can be waited for");
@@ -246,33 +246,35 @@ impl Node<'_> {
     pub async fn stop(mut self) {
         self.signal(Signal::TERM);
         assert_eq!(
-            self.exit(PATIENCE).await,
+            self.exit(NODE_TIMEOUT).await,
             Some(Ok(0)),
             "{} must save and exit with 0",
-            self.place.id
+            self.setup.id
         );
     }
 
     /// Sends SIGKILL and waits for the process to exit.
     pub async fn kill(mut self) {
         self.signal(Signal::KILL);
-        assert_eq!(self.exit(PATIENCE).await, Some(Err(9)));
+        assert_eq!(self.exit(NODE_TIMEOUT).await, Some(Err(9)));
     }
 
     /// Returns this node's `last_seen` value for `peer`, if it lists the peer as `Online`.
-    pub async fn sees(&self, peer: &str) -> Option<u64> {
-        let answer = self.place.get("/api/v1/cluster/peers").await?.json();
-        let found = answer
+    pub async fn peer_last_seen(&self, peer: &str) -> Option<u64> {
+        let response = self.setup.get("/api/v1/cluster/peers").await?.json();
+        let found = response
             .as_array()?
             .iter()
             .find(|row| row["id"] == peer && row["status"] == "Online")?;
         found["last_seen"].as_u64()
     }
 
-    pub async fn wait_sees(&self, peer: &str, newer_than: u64) -> u64 {
-        let what = format!("{} sees {peer} online after {newer_than}", self.place.id);
-        wait_for(PATIENCE, &what, async || {
-            self.sees(peer).await.filter(|seen| *seen > newer_than)
+    pub async fn wait_for_peer(&self, peer: &str, newer_than: u64) -> u64 {
+        let what = format!("{} sees {peer} online after {newer_than}", self.setup.id);
+        wait_for(NODE_TIMEOUT, &what, async || {
+            self.peer_last_seen(peer)
+                .await
+                .filter(|seen| *seen > newer_than)
         })
         .await
     }

@@ -15,13 +15,13 @@ use tokio::task::JoinHandle;
 #[derive(Debug, Clone)]
 pub enum Mode {
     /// Sends the whole file.
-    Honest,
+    Normal,
     /// Returns this status with a short body.
     Status(u16),
     /// Announces the full length, sends half of the file and closes the connection.
-    EndsShort,
+    Truncated,
     /// Honors the start of a `Range` header, and closes the connection after this many bytes.
-    BreaksOff(usize),
+    DisconnectsAfter(usize),
     /// Sends the whole file without a content length.
     NoLength,
     /// Sends bytes forever, without a content length.
@@ -33,23 +33,23 @@ pub enum Mode {
     /// Sends the file on the first request, and different bytes of the same length on later ones.
     ChangesContent,
     /// Accepts the request and never responds.
-    Silent,
+    Unresponsive,
 }
 
 #[derive(Debug, Default)]
-struct Shelf {
+struct ServerState {
     files: BTreeMap<String, (Mode, Vec<u8>)>,
     /// The path of each request, in order of arrival.
     reads: Vec<String>,
     /// The raw request lines and headers of all requests.
-    heard: String,
+    request_heads: String,
 }
 
 /// A running download server. Dropping it stops the server.
 #[derive(Debug)]
 pub struct Origin {
     address: SocketAddr,
-    shelf: Arc<Mutex<Shelf>>,
+    state: Arc<Mutex<ServerState>>,
     task: JoinHandle<()>,
 }
 
@@ -61,30 +61,30 @@ impl Origin {
         let address = listener
             .local_addr()
             .expect("a bound listener has an address");
-        let shelf = Arc::new(Mutex::new(Shelf::default()));
-        let shared = Arc::clone(&shelf);
+        let state = Arc::new(Mutex::new(ServerState::default()));
+        let shared = Arc::clone(&state);
         let task = tokio::spawn(async move {
             // Aborting this task drops the set, which closes the connections.
             let mut connections = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let shelf = Arc::clone(&shared);
+                let state = Arc::clone(&shared);
                 connections.spawn(async move {
                     // The client is free to disconnect from a bad response.
-                    let _ = answer(stream, &shelf).await;
+                    let _ = respond(stream, &state).await;
                 });
                 while connections.try_join_next().is_some() {}
             }
         });
         Self {
             address,
-            shelf,
+            state,
             task,
         }
     }
 
     /// Serves `bytes` at `/name` in the given mode, and returns the URL.
-    pub fn offer(&self, name: &str, bytes: Vec<u8>, mode: Mode) -> String {
-        self.shelf
+    pub fn serve(&self, name: &str, bytes: Vec<u8>, mode: Mode) -> String {
+        self.state
             .lock()
             .expect("the server state is not poisoned")
             .files
@@ -97,16 +97,16 @@ impl Origin {
     }
 
     /// Returns how many times `/name` was requested.
-    pub fn reads(&self, name: &str) -> usize {
+    pub fn request_count(&self, name: &str) -> usize {
         let path = format!("/{name}");
-        let shelf = self.shelf.lock().expect("the server state is not poisoned");
-        shelf.reads.iter().filter(|read| **read == path).count()
+        let state = self.state.lock().expect("the server state is not poisoned");
+        state.reads.iter().filter(|read| **read == path).count()
     }
 
     /// Returns the request lines and headers of all requests so far.
-    pub fn heard(&self) -> String {
-        let shelf = self.shelf.lock().expect("the server state is not poisoned");
-        shelf.heard.clone()
+    pub fn request_heads(&self) -> String {
+        let state = self.state.lock().expect("the server state is not poisoned");
+        state.request_heads.clone()
     }
 
     /// `host:port`
@@ -121,41 +121,43 @@ impl Drop for Origin {
     }
 }
 
-async fn answer(stream: TcpStream, shelf: &Mutex<Shelf>) -> std::io::Result<()> {
+async fn respond(stream: TcpStream, state: &Mutex<ServerState>) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut first = String::new();
     stream.read_line(&mut first).await?;
     let mut head = first.clone();
     while stream.read_line(&mut head).await? > 2 {}
-    let asked = first.split(' ').nth(1).unwrap_or_default();
+    let target = first.split(' ').nth(1).unwrap_or_default();
     // A client that uses this server as a proxy sends the absolute URL.
-    let path = match asked.strip_prefix("http://") {
+    let path = match target.strip_prefix("http://") {
         Some(rest) => rest.find('/').map_or("/", |slash| &rest[slash..]),
-        None => asked,
+        None => target,
     };
     let path = path.to_owned();
     let (found, earlier) = {
-        let mut shelf = shelf.lock().expect("the server state is not poisoned");
-        let earlier = shelf.reads.iter().filter(|read| **read == path).count();
-        shelf.reads.push(path.clone());
-        shelf.heard.push_str(&head);
-        (shelf.files.get(&path).cloned(), earlier)
+        let mut state = state.lock().expect("the server state is not poisoned");
+        let earlier = state.reads.iter().filter(|read| **read == path).count();
+        state.reads.push(path.clone());
+        state.request_heads.push_str(&head);
+        (state.files.get(&path).cloned(), earlier)
     };
     let mut stream = stream.into_inner();
     let Some((mode, bytes)) = found else {
         return send_whole(&mut stream, "404 Not Found", b"no such file").await;
     };
     match mode {
-        Mode::Honest => send_whole(&mut stream, "200 OK", &bytes).await,
+        Mode::Normal => send_whole(&mut stream, "200 OK", &bytes).await,
         Mode::Status(status) => {
             send_whole(&mut stream, &format!("{status} Refused"), b"refused").await
         }
-        Mode::EndsShort => {
+        Mode::Truncated => {
             send_head(&mut stream, "200 OK", Some(bytes.len())).await?;
             stream.write_all(&bytes[..bytes.len() / 2]).await?;
             stream.shutdown().await
         }
-        Mode::BreaksOff(after) => send_part(&mut stream, &bytes, asked_from(&head), after).await,
+        Mode::DisconnectsAfter(after) => {
+            send_part(&mut stream, &bytes, range_start(&head), after).await
+        }
         Mode::NoLength => {
             send_head(&mut stream, "200 OK", None).await?;
             stream.write_all(&bytes).await?;
@@ -186,12 +188,12 @@ async fn answer(stream: TcpStream, shelf: &Mutex<Shelf>) -> std::io::Result<()> 
             send_whole(&mut stream, "200 OK", &other).await
         }
         Mode::ChangesContent => send_whole(&mut stream, "200 OK", &bytes).await,
-        Mode::Silent => std::future::pending().await,
+        Mode::Unresponsive => std::future::pending().await,
     }
 }
 
 /// Returns the start offset of the request's `Range` header, or 0 if it has none.
-fn asked_from(head: &str) -> usize {
+fn range_start(head: &str) -> usize {
     let head = head.to_ascii_lowercase();
     let range = head.split("range: bytes=").nth(1);
     let from = range.and_then(|range| range.split('-').next()?.parse().ok());

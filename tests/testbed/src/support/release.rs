@@ -26,7 +26,7 @@ pub struct Recipe<'a> {
 }
 
 impl<'a> Recipe<'a> {
-    pub fn sound(version: &'a str) -> Self {
+    pub fn healthy(version: &'a str) -> Self {
         Self {
             version,
             ..Self::default()
@@ -43,7 +43,7 @@ impl<'a> Recipe<'a> {
 
     /// Writes the release's binary to `out` from a child process. If this process had the file open
     /// for writing while another thread forked, starting it would fail with "text file busy".
-    pub fn mint(&self, out: &Path) -> Release {
+    pub fn build(&self, out: &Path) -> Release {
         let mut command = Command::new(reference_node());
         command
             .arg("mint")

@@ -10,7 +10,7 @@ use tokio::process::{Child, Command};
 
 use super::wait::wait_for;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Strace {
     child: Child,
@@ -18,25 +18,25 @@ pub struct Strace {
 }
 
 /// Returns whether `strace` is installed and permitted. If not, prints the `skipped:` line.
-pub fn is_here() -> bool {
+pub fn is_available() -> bool {
     let found = std::process::Command::new("strace")
         .args(["-o", "/dev/null", "true"])
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .status();
-    let here = found.is_ok_and(|status| status.success());
-    if !here {
+    let available = found.is_ok_and(|status| status.success());
+    if !available {
         println!("skipped: needs strace");
     }
-    here
+    available
 }
 
 impl Strace {
     /// Attaches to `pid`, following its threads and children. Returns `None` if tracing is not
     /// permitted.
     pub async fn attach(pid: u32, arguments: &[&str], log: &Path) -> Option<Self> {
-        let words = log.with_extension("words");
-        let stderr = fs::File::create(&words).unwrap();
+        let stderr_path = log.with_extension("words");
+        let stderr = fs::File::create(&stderr_path).unwrap();
         let mut child = Command::new("strace")
             .args(["-f", "-p", &pid.to_string(), "-o"])
             .arg(log)
@@ -47,8 +47,8 @@ impl Strace {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        let attached = wait_for(PATIENCE, "strace is attached", async || {
-            if fs::read_to_string(&words)
+        let attached = wait_for(ATTACH_TIMEOUT, "strace is attached", async || {
+            if fs::read_to_string(&stderr_path)
                 .unwrap_or_default()
                 .contains("attached")
             {
@@ -64,14 +64,14 @@ impl Strace {
         } else {
             println!(
                 "skipped: needs leave to trace: {}",
-                fs::read_to_string(&words).unwrap()
+                fs::read_to_string(&stderr_path).unwrap()
             );
             None
         }
     }
 
     /// Detaches from the process, if it is still running, and returns the output.
-    pub async fn end(mut self) -> String {
+    pub async fn detach(mut self) -> String {
         if let Some(pid) = self.child.id().and_then(|pid| Pid::from_raw(pid as i32)) {
             // `strace` may have exited already.
             let _ = kill_process(pid, Signal::INT);
@@ -81,7 +81,7 @@ impl Strace {
     }
 
     /// Waits until the traced process exits, and returns the output.
-    pub async fn until_end(mut self) -> String {
+    pub async fn wait_for_exit(mut self) -> String {
         self.child.wait().await.unwrap();
         fs::read_to_string(&self.log).unwrap()
     }

@@ -5,17 +5,13 @@ use std::time::Duration;
 use crate::wait;
 
 /// Calls `predicate` until it returns true. Panics with `what` after `timeout`.
-pub async fn wait_until(patience: Duration, what: &str, predicate: impl AsyncFnMut() -> bool) {
-    let waited = wait::wait_until(patience, what, predicate).await;
+pub async fn wait_until(timeout: Duration, what: &str, predicate: impl AsyncFnMut() -> bool) {
+    let waited = wait::wait_until(timeout, what, predicate).await;
     waited.unwrap_or_else(|why| panic!("{why}"));
 }
 
 /// Calls `poll` until it returns a value. Panics with `what` after `timeout`.
-pub async fn wait_for<T>(
-    patience: Duration,
-    what: &str,
-    question: impl AsyncFnMut() -> Option<T>,
-) -> T {
-    let found = wait::wait_for(patience, what, question).await;
+pub async fn wait_for<T>(timeout: Duration, what: &str, poll: impl AsyncFnMut() -> Option<T>) -> T {
+    let found = wait::wait_for(timeout, what, poll).await;
     found.unwrap_or_else(|why| panic!("{why}"))
 }

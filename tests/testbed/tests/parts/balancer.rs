@@ -3,25 +3,25 @@
 
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::support::http;
-use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 
-use crate::world::{World, failures, load_for, three_probes};
+use crate::world::{Fixture, failures, load_for, three_fake_daemons};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_daemon_takes_no_database_out_and_brings_no_drained_one_back() {
-    let world = World::new();
-    let mut probes = three_probes().await;
+async fn daemon_death_does_not_change_rotation() {
+    let world = Fixture::new();
+    let mut probes = three_fake_daemons().await;
     let mut nodes = world.start_all().await;
     let balancer = world.balancer(&probes).await;
     assert_eq!(balancer.in_rotation(), ["n1", "n2", "n3"]);
 
-    probes[0].say(503);
+    probes[0].set_status(503);
     let rotation = |expected: &'static [&'static str]| {
         let balancer = &balancer;
         async move {
             let what = format!("the rotation is {expected:?}");
-            wait_until(PATIENCE, &what, || async {
+            wait_until(NODE_TIMEOUT, &what, || async {
                 balancer.in_rotation() == expected
             })
             .await;
@@ -34,7 +34,7 @@ async fn a_dead_daemon_takes_no_database_out_and_brings_no_drained_one_back() {
         .map(|probe| probe.address.clone())
         .collect();
     for address in &addresses {
-        wait_until(PATIENCE, "the daemon is gone", || async {
+        wait_until(NODE_TIMEOUT, "the daemon is gone", || async {
             http::request("GET", address, "/ready", None).await.is_err()
         })
         .await;
@@ -59,12 +59,12 @@ async fn a_dead_daemon_takes_no_database_out_and_brings_no_drained_one_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_request_is_answered_once_and_never_sent_again() {
-    let world = World::new();
-    let probes = three_probes().await;
+async fn failed_request_is_not_retried() {
+    let world = Fixture::new();
+    let probes = three_fake_daemons().await;
     let nodes = world.start_all().await;
     let balancer = world.balancer(&probes).await;
-    world.places[1].set_fault("lying-health").await;
+    world.setups[1].set_fault("lying-health").await;
     let log = load_for(&balancer, world.clock, 200).await;
     let failed = failures(&log);
     assert!(!failed.is_empty(), "writes on the lying node fail");
@@ -76,12 +76,12 @@ async fn a_failed_request_is_answered_once_and_never_sent_again() {
     );
     assert!(log.acknowledged.iter().all(|write| write.backend != "n2"));
 
-    let kept = read_back(&log.acknowledged, &world.addresses()).await;
+    let result = read_back(&log.acknowledged, &world.addresses()).await;
     assert_eq!(
-        (kept.checked, kept.lost.len()),
+        (result.checked, result.lost.len()),
         (log.acknowledged.len(), 0),
         "{:?}",
-        kept.lost
+        result.lost
     );
     for node in nodes {
         node.stop().await;
@@ -89,21 +89,21 @@ async fn a_failed_request_is_answered_once_and_never_sent_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leaving_rotation_closes_the_pooled_connections() {
-    let mut world = World::new();
+async fn leaving_rotation_closes_pooled_connections() {
+    let mut world = Fixture::new();
     // Heartbeats between peers would be connections too.
-    for place in &mut world.places {
+    for place in &mut world.setups {
         place.peers.clear();
     }
-    let probes = three_probes().await;
+    let probes = three_fake_daemons().await;
     let nodes = world.start_all().await;
     let balancer = world.balancer(&probes).await;
     let log = load_for(&balancer, world.clock, 50).await;
     assert_eq!(failures(&log), Vec::<String>::new());
-    let first = &world.places[0];
+    let first = &world.setups[0];
     assert!(first.connections() > 0, "the balancer keeps connections");
-    probes[0].say(503);
-    wait_until(PATIENCE, "no connection to n1 is left", || async {
+    probes[0].set_status(503);
+    wait_until(NODE_TIMEOUT, "no connection to n1 is left", || async {
         first.connections() == 0
     })
     .await;
@@ -113,9 +113,9 @@ async fn leaving_rotation_closes_the_pooled_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lost_writes_are_found() {
-    let world = World::new();
-    let probes = three_probes().await;
+async fn read_back_detects_lost_writes() {
+    let world = Fixture::new();
+    let probes = three_fake_daemons().await;
     let mut nodes = world.start_all().await;
     let balancer = world.balancer(&probes).await;
     let log = load_for(&balancer, world.clock, 100).await;
@@ -126,8 +126,8 @@ async fn lost_writes_are_found() {
         .count();
     assert!(on_third > 0);
     nodes.pop().unwrap().stop().await;
-    std::fs::remove_file(world.places[2].data_dir.join("data.log")).unwrap();
-    nodes.push(world.places[2].start_healthy(&world.old.path).await);
+    std::fs::remove_file(world.setups[2].data_dir.join("data.log")).unwrap();
+    nodes.push(world.setups[2].start_healthy(&world.old.path).await);
     let found = read_back(&log.acknowledged, &world.addresses()).await;
     assert_eq!(found.lost.len(), on_third, "{:?}", found.lost);
 }

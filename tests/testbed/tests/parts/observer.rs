@@ -3,38 +3,46 @@
 
 use std::path::Path;
 
-use aegis_updates_testbed::record::{Health, Record};
-use aegis_updates_testbed::support::node::PATIENCE;
+use aegis_updates_testbed::record::{Health, Observations};
+use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 
-use crate::world::World;
+use crate::world::Fixture;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_observer_sees_starts_ends_digests_and_health() {
-    let world = World::new();
-    let place = &world.places[0];
+async fn records_starts_exits_digests_and_health() {
+    let world = Fixture::new();
+    let setup = &world.setups[0];
     let observer = world.observer();
     let began_ms = world.clock.now_ms();
-    let node = place.start_healthy(&world.old.path).await;
+    let node = setup.start_healthy(&world.old.path).await;
     let pid = node.pid().unwrap();
-    let seen = |what: &'static str, ready: fn(&Record) -> bool| {
+    let wait_observed = |what: &'static str, ready: fn(&Observations) -> bool| {
         let observer = &observer;
-        async move { wait_until(PATIENCE, what, || async { ready(&observer.record()) }).await }
+        async move {
+            wait_until(NODE_TIMEOUT, what, || async {
+                ready(&observer.observations())
+            })
+            .await
+        }
     };
-    seen("the process has a digest", |record| {
+    wait_observed("the process has a digest", |record| {
         record
             .processes
             .iter()
             .any(|process| process.digest.is_some())
     })
     .await;
-    place.set_fault("never-healthy").await;
-    seen("the database is unhealthy", |record| {
-        matches!(record.health_at("n1", u64::MAX), Some(Health::Sick { .. }))
+    setup.set_fault("never-healthy").await;
+    wait_observed("the database is unhealthy", |record| {
+        matches!(
+            record.health_at("n1", u64::MAX),
+            Some(Health::Unhealthy { .. })
+        )
     })
     .await;
     node.kill().await;
-    seen("the process has exited", |record| {
+    wait_observed("the process has exited", |record| {
         record
             .processes
             .iter()
@@ -46,7 +54,7 @@ async fn the_observer_sees_starts_ends_digests_and_health() {
     assert_eq!(record.processes.len(), 1, "{:?}", record.processes);
     let first = &record.processes[0];
     assert_eq!(
-        (first.life.pid, first.digest.as_ref()),
+        (first.instance.pid, first.digest.as_ref()),
         (pid, Some(&world.old.sha256))
     );
     // The kernel truncates the start time to a clock tick.
@@ -62,19 +70,21 @@ async fn the_observer_sees_starts_ends_digests_and_health() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_digest_is_of_the_bytes_that_run_and_not_of_the_path() {
-    let world = World::new();
-    let place = &world.places[0];
+async fn hashes_running_binary_after_path_is_replaced() {
+    let world = Fixture::new();
+    let setup = &world.setups[0];
     let path = world.root.path().join("installed");
     copy(&world.old.path, &path);
-    let node = place.start_healthy(&path).await;
-    let aside = world.root.path().join("aside");
-    copy(&world.new.path, &aside);
-    std::fs::rename(&aside, &path).unwrap();
+    let node = setup.start_healthy(&path).await;
+    let replacement = world.root.path().join("aside");
+    copy(&world.new.path, &replacement);
+    std::fs::rename(&replacement, &path).unwrap();
     let observer = world.observer();
-    wait_until(PATIENCE, "the observer has found the process", || async {
-        observer.record().running("n1").is_some()
-    })
+    wait_until(
+        NODE_TIMEOUT,
+        "the observer has found the process",
+        || async { observer.observations().running("n1").is_some() },
+    )
     .await;
     let record = observer.finish().await;
     assert_eq!(

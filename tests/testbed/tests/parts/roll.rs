@@ -3,32 +3,32 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_testbed::act::{self, Act, Expected, Order};
-use aegis_updates_testbed::balancer::{Balancer, What};
+use aegis_updates_testbed::act::{self, Expected, ScenarioResult, UpdateOrder};
+use aegis_updates_testbed::balancer::{Balancer, EventKind};
 use aegis_updates_testbed::load::Load;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::passes::StepFact;
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::record::Health;
-use aegis_updates_testbed::support::node::{Node, PATIENCE};
+use aegis_updates_testbed::support::node::{NODE_TIMEOUT, Node};
 use aegis_updates_testbed::support::wait::wait_until;
 use aegis_updates_testbed::{report, verdict};
 
-use crate::world::{Probe, World, failures, load_plan, three_probes};
+use crate::world::{FakeDaemon, Fixture, failures, load_config, three_fake_daemons};
 
 /// Updates every node to the new release. Each node is drained first only if `drained` is set.
-async fn roll(world: &World, drained: bool) -> Act {
-    let probes = three_probes().await;
+async fn roll(world: &Fixture, drained: bool) -> ScenarioResult {
+    let probes = three_fake_daemons().await;
     let mut nodes = world.start_all().await;
     let observer = world.observer();
-    for place in &world.places {
-        wait_seen(&observer, &place.id, "1.0.0").await;
+    for place in &world.setups {
+        wait_for_version(&observer, &place.id, "1.0.0").await;
     }
     let balancer = world.balancer(&probes).await;
     let from_ms = world.clock.now_ms();
-    let plan = load_plan(&balancer);
+    let plan = load_config(&balancer);
     let load = Load::start(&plan, world.clock);
-    wait_until(PATIENCE, "the load runs", || async { load.sent() > 20 }).await;
+    wait_until(NODE_TIMEOUT, "the load runs", || async { load.sent() > 20 }).await;
     let mut roll = Roll {
         world,
         probes,
@@ -40,7 +40,7 @@ async fn roll(world: &World, drained: bool) -> Act {
         roll.update(index, &mut nodes, &load, drained).await;
     }
     let before = load.sent();
-    wait_until(PATIENCE, "the load went on", || async {
+    wait_until(NODE_TIMEOUT, "the load went on", || async {
         load.sent() > before + 100
     })
     .await;
@@ -51,26 +51,26 @@ async fn roll(world: &World, drained: bool) -> Act {
     for node in nodes {
         node.stop().await;
     }
-    Act {
+    ScenarioResult {
         name: "by hand".to_owned(),
         title: "a roll 1.0.0 → 1.1.0".to_owned(),
         from_ms,
         to_ms,
         status: "Completed".to_owned(),
         facts: roll.facts,
-        led_at_start: Some("n1".to_owned()),
+        initial_leader: Some("n1".to_owned()),
         connections: plan.connections,
         load: log,
         read_back,
         balancer: roll.balancer.events(),
-        seen,
+        observations: seen,
         expected: expected(world),
     }
 }
 
 struct Roll<'a> {
-    world: &'a World,
-    probes: Vec<Probe>,
+    world: &'a Fixture,
+    probes: Vec<FakeDaemon>,
     balancer: Balancer,
     observer: Observer,
     facts: Vec<StepFact>,
@@ -85,24 +85,28 @@ impl<'a> Roll<'a> {
         load: &Load,
         drained: bool,
     ) {
-        let (world, place) = (self.world, &self.world.places[index]);
+        let (world, place) = (self.world, &self.world.setups[index]);
         self.facts.push(world.fact(&place.id, "Draining"));
         if drained {
-            self.probes[index].say(503);
-            wait_until(PATIENCE, "the balancer has drained the node", || async {
-                !self.in_rotation(&place.id) && self.balancer.in_flight(&place.id) == Some(0)
-            })
+            self.probes[index].set_status(503);
+            wait_until(
+                NODE_TIMEOUT,
+                "the balancer has drained the node",
+                || async {
+                    !self.in_rotation(&place.id) && self.balancer.in_flight(&place.id) == Some(0)
+                },
+            )
             .await;
         }
         self.facts.push(world.fact(&place.id, "Restarting"));
-        let at = nodes.iter().position(|node| node.place.id == place.id);
+        let at = nodes.iter().position(|node| node.setup.id == place.id);
         let failed = load.failed();
         nodes.remove(at.unwrap()).stop().await;
         if !drained {
             // The balancer still routes to the stopped node. Wait for a failed request, however
             // slow the clients are.
             wait_until(
-                PATIENCE,
+                NODE_TIMEOUT,
                 "a request to the stopped node has failed",
                 || async { load.failed() > failed },
             )
@@ -114,9 +118,9 @@ impl<'a> Roll<'a> {
         nodes.push(node);
         // The observer probes every 50 ms. If the next node stopped sooner, both would appear to be
         // down at once.
-        wait_seen(&self.observer, &place.id, "1.1.0").await;
-        self.probes[index].say(200);
-        wait_until(PATIENCE, "it is back in rotation", || async {
+        wait_for_version(&self.observer, &place.id, "1.1.0").await;
+        self.probes[index].set_status(200);
+        wait_until(NODE_TIMEOUT, "it is back in rotation", || async {
             self.in_rotation(&place.id)
         })
         .await;
@@ -132,19 +136,19 @@ impl<'a> Roll<'a> {
 }
 
 /// Waits until the observer's latest probe shows the database as healthy with this version.
-async fn wait_seen(observer: &Observer, name: &str, version: &str) {
+async fn wait_for_version(observer: &Observer, name: &str, version: &str) {
     let healthy = Health::Healthy {
         version: version.to_owned(),
     };
-    wait_until(PATIENCE, "the observer saw the version", || async {
-        observer.record().health_at(name, u64::MAX) == Some(&healthy)
+    wait_until(NODE_TIMEOUT, "the observer saw the version", || async {
+        observer.observations().health_at(name, u64::MAX) == Some(&healthy)
     })
     .await;
 }
 
-fn expected(world: &World) -> Expected {
-    let names: Vec<String> = world.places.iter().map(|place| place.id.clone()).collect();
-    let database = act::Database {
+fn expected(world: &Fixture) -> Expected {
+    let names: Vec<String> = world.setups.iter().map(|place| place.id.clone()).collect();
+    let database = act::ExpectedDatabase {
         digest: world.new.sha256.clone(),
         version: world.new.version.clone(),
         starts: 1,
@@ -156,10 +160,10 @@ fn expected(world: &World) -> Expected {
             .map(|name| (name.clone(), database.clone()))
             .collect(),
         digests_allowed: BTreeSet::from([world.old.sha256.clone(), world.new.sha256.clone()]),
-        taken: names.into_iter().collect(),
-        order: Order::LeaderLast,
-        down_together_max: 1,
-        failures: act::Failures::None,
+        updated_nodes: names.into_iter().collect(),
+        order: UpdateOrder::LeaderLast,
+        max_unavailable: 1,
+        failures: act::FailurePolicy::Forbidden,
         requests_min: 100,
         writes_min: 50,
         rate_min_per_s: 150.0,
@@ -169,46 +173,49 @@ fn expected(world: &World) -> Expected {
 
 /// Returns the failed checks, except the load rate and the observer's scan gaps. Those depend on
 /// how busy the machine is with other tests.
-fn bad(act: &Act) -> Vec<verdict::Verdict> {
-    let of_machine = ["load", "observer"];
-    let verdicts = verdict::judge(act).into_iter();
+fn failed_checks(result: &ScenarioResult) -> Vec<verdict::Verdict> {
+    let machine_dependent = ["load", "observer"];
+    let verdicts = verdict::check_all(result).into_iter();
     verdicts
-        .filter(|verdict| !verdict.ok && !of_machine.contains(&verdict.what))
+        .filter(|verdict| !verdict.ok && !machine_dependent.contains(&verdict.name))
         .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_roll_that_drains_fails_no_request() {
-    let world = World::new();
-    let act = roll(&world, true).await;
-    assert_eq!(failures(&act.load), Vec::<String>::new());
-    let text = report::render(std::slice::from_ref(&act));
-    assert!(bad(&act).is_empty(), "{text}");
+async fn update_with_drain_fails_no_requests() {
+    let world = Fixture::new();
+    let result = roll(&world, true).await;
+    assert_eq!(failures(&result.load), Vec::<String>::new());
+    let text = report::render(std::slice::from_ref(&result));
+    assert!(failed_checks(&result).is_empty(), "{text}");
     assert!(text.contains("overhead: scheduling"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_roll_that_does_not_drain_fails_requests_and_the_report_says_so() {
-    let world = World::new();
-    let act = roll(&world, false).await;
-    let bad = bad(&act);
+async fn update_without_drain_reports_failed_requests() {
+    let world = Fixture::new();
+    let result = roll(&world, false).await;
+    let failed_checks = failed_checks(&result);
     assert_eq!(
-        bad.iter().map(|verdict| verdict.what).collect::<Vec<_>>(),
+        failed_checks
+            .iter()
+            .map(|verdict| verdict.name)
+            .collect::<Vec<_>>(),
         ["requests"],
-        "{bad:#?}"
+        "{failed_checks:#?}"
     );
-    let failed = act
+    let failed = result
         .balancer
         .iter()
-        .filter(|event| matches!(event.what, What::Failed { .. }))
+        .filter(|event| matches!(event.kind, EventKind::Failed { .. }))
         .count();
     assert_eq!(
         failed,
-        failures(&act.load).len(),
+        failures(&result.load).len(),
         "balancer and clients agree on what failed"
     );
     assert!(
-        act.read_back.lost.is_empty(),
+        result.read_back.lost.is_empty(),
         "a graceful stop loses no writes"
     );
 }

@@ -11,7 +11,7 @@ use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::load::{self, Load, Log, Outcome};
 use aegis_updates_testbed::observer::{Database, Observer};
 use aegis_updates_testbed::passes::StepFact;
-use aegis_updates_testbed::support::node::{Node, PATIENCE, Place};
+use aegis_updates_testbed::support::node::{NODE_TIMEOUT, Node, NodeSetup};
 use aegis_updates_testbed::support::release::{Recipe, Release};
 use aegis_updates_testbed::support::wait::wait_until;
 use axum::http::StatusCode;
@@ -19,13 +19,13 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 /// A stand-in for a daemon's `/ready` endpoint. Dropping it simulates the daemon's death.
-pub struct Probe {
+pub struct FakeDaemon {
     pub address: String,
     pub status: Arc<AtomicU16>,
     pub server: JoinHandle<()>,
 }
 
-impl Probe {
+impl FakeDaemon {
     pub async fn start() -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -42,36 +42,36 @@ impl Probe {
         }
     }
 
-    pub fn say(&self, status: u16) {
+    pub fn set_status(&self, status: u16) {
         self.status.store(status, Ordering::Relaxed);
     }
 }
 
-impl Drop for Probe {
+impl Drop for FakeDaemon {
     fn drop(&mut self) {
         self.server.abort();
     }
 }
 
 /// Two releases and three reference nodes that have not been started.
-pub struct World {
+pub struct Fixture {
     pub old: Release,
     pub new: Release,
-    pub places: Vec<Place>,
+    pub setups: Vec<NodeSetup>,
     pub clock: Clock,
     pub root: TempDir,
 }
 
-impl World {
+impl Fixture {
     pub fn new() -> Self {
         let root = TempDir::new().unwrap();
-        let old = Recipe::sound("1.0.0").mint(&root.path().join("old"));
-        let new = Recipe::sound("1.1.0").mint(&root.path().join("new"));
-        let places = Place::cluster(root.path(), 3);
+        let old = Recipe::healthy("1.0.0").build(&root.path().join("old"));
+        let new = Recipe::healthy("1.1.0").build(&root.path().join("new"));
+        let setups = NodeSetup::cluster(root.path(), 3);
         Self {
             old,
             new,
-            places,
+            setups,
             clock: Clock::start(),
             root,
         }
@@ -79,20 +79,20 @@ impl World {
 
     pub async fn start_all(&self) -> Vec<Node<'_>> {
         let mut nodes = Vec::new();
-        for place in &self.places {
-            nodes.push(place.start_healthy(&self.old.path).await);
+        for setup in &self.setups {
+            nodes.push(setup.start_healthy(&self.old.path).await);
         }
         nodes
     }
 
-    pub async fn balancer(&self, probes: &[Probe]) -> Balancer {
+    pub async fn balancer(&self, probes: &[FakeDaemon]) -> Balancer {
         let addresses = self
-            .places
+            .setups
             .iter()
             .zip(probes)
-            .map(|(place, probe)| Address {
-                name: place.id.clone(),
-                database: place.port.address(),
+            .map(|(setup, probe)| Address {
+                name: setup.id.clone(),
+                database: setup.port.address(),
                 probe: probe.address.clone(),
             });
         let any = "127.0.0.1:0".parse().unwrap();
@@ -102,18 +102,18 @@ impl World {
     }
 
     pub fn observer(&self) -> Observer {
-        let databases = self.places.iter().map(|place| Database {
-            name: place.id.clone(),
-            data_dir: place.data_dir.clone(),
-            address: place.port.address(),
+        let databases = self.setups.iter().map(|setup| Database {
+            name: setup.id.clone(),
+            data_dir: setup.data_dir.clone(),
+            address: setup.port.address(),
         });
         Observer::start(databases.collect(), self.clock).unwrap()
     }
 
     pub fn addresses(&self) -> BTreeMap<String, String> {
-        self.places
+        self.setups
             .iter()
-            .map(|place| (place.id.clone(), place.port.address()))
+            .map(|setup| (setup.id.clone(), setup.port.address()))
             .collect()
     }
 
@@ -129,11 +129,11 @@ impl World {
     }
 }
 
-pub async fn three_probes() -> Vec<Probe> {
+pub async fn three_fake_daemons() -> Vec<FakeDaemon> {
     vec![
-        Probe::start().await,
-        Probe::start().await,
-        Probe::start().await,
+        FakeDaemon::start().await,
+        FakeDaemon::start().await,
+        FakeDaemon::start().await,
     ]
 }
 
@@ -145,9 +145,9 @@ pub fn failures(log: &Log) -> Vec<String> {
         .collect()
 }
 
-pub fn load_plan(balancer: &Balancer) -> load::Plan {
+pub fn load_config(balancer: &Balancer) -> load::LoadConfig {
     let prefix = "key".to_owned();
-    load::Plan {
+    load::LoadConfig {
         balancer: balancer.address(),
         connections: 8,
         rate_per_s: 250,
@@ -158,8 +158,8 @@ pub fn load_plan(balancer: &Balancer) -> load::Plan {
 
 /// Runs the load until at least `count` requests have finished.
 pub async fn load_for(balancer: &Balancer, clock: Clock, count: usize) -> Log {
-    let load = Load::start(&load_plan(balancer), clock);
-    wait_until(PATIENCE, "the load sent enough", || async {
+    let load = Load::start(&load_config(balancer), clock);
+    wait_until(NODE_TIMEOUT, "the load sent enough", || async {
         load.sent() >= count
     })
     .await;

@@ -6,12 +6,12 @@ mod one;
 use std::path::PathBuf;
 
 use aegis_updates_api as api;
-use aegis_updates_api::Nothing;
+use aegis_updates_api::EmptyBody;
 use aegis_updates_api::releases::{
     ImportMetadata, Quarantine, Quarantined, Release, Releases, TrustRepository, Upload,
 };
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::journal::words::scheduled;
+use aegis_updates_core::journal::words::describe_schedule;
 use aegis_updates_core::plans::version;
 use aegis_updates_core::releases::platform;
 use aegis_updates_host::trust::carried;
@@ -21,11 +21,11 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::sent;
-use super::sign::{Make, is_program, make};
+use super::sign::{PublisherVerb, check_binary_or_archive, run_publisher_command};
 use crate::exit::{Exit, Failure};
 use crate::output::term::{data, note};
 use crate::output::{Column, columns, confirm};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -91,7 +91,7 @@ pub enum ReleaseVerb {
         version: String,
     },
     #[command(flatten)]
-    Make(Make),
+    Make(PublisherVerb),
 }
 
 #[derive(Debug, Subcommand)]
@@ -103,7 +103,7 @@ pub enum ArchiveVerb {
         /// Repository directory
         directory: PathBuf,
         /// Version of the release to include
-        #[arg(value_parser = version::asked)]
+        #[arg(value_parser = version::parse_requested)]
         version: Version,
         /// The .tar.gz file to create. It must not exist
         #[arg(long, value_name = "FILE")]
@@ -118,7 +118,7 @@ pub enum ArchiveVerb {
 }
 
 const RELEASES: &[Column<Release>] = columns![Release:
-    "VERSION" version, "PLATFORM" platform, "SIZE" size_bytes as bytes, "RUNS ON" runs_on as names,
+    "VERSION" version, "PLATFORM" platform, "SIZE" size_bytes as format_size, "RUNS ON" runs_on as names,
     "COHORT" cohort, "NOTES" notes, "WHY BLOCKED" not_for_us,
 ];
 
@@ -126,7 +126,7 @@ const QUARANTINED: &[Column<Quarantined>] = columns![Quarantined:
     "VERSION" version, "SHA-256" sha256 as Digest::short, "SINCE" since, "REASON" why,
 ];
 
-pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {
+pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> CommandResult {
     let client = &session.client;
     match verb {
         ReleaseVerb::Show { version } => return one::show(session, &version).await,
@@ -141,36 +141,38 @@ pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> Done {
             product,
             copy,
         } => {
-            let body = trusted(root, at, product, copy).map_err(Failure::usage)?;
+            let body = trust_request(root, at, product, copy).map_err(Failure::usage)?;
             let at = &body.url;
             let question = format!("Trust {at} and accept only its signed releases on every node?");
-            confirm::agree(session, &question)?;
-            client.post::<api::Done>("/roots", &body).await?;
+            confirm::yes_no(session, &question)?;
+            client.post::<api::WriteOutcome>("/roots", &body).await?;
             note!("repository trusted; list its releases with `aegis-updates release list`");
         }
         ReleaseVerb::List => list(session).await?,
         ReleaseVerb::Quarantine { version: None } => {
-            let answer: Quarantine = client.get("/quarantine").await?;
-            let list = &answer.releases;
-            output::rows(session.globals.output, &answer, list, QUARANTINED);
+            let response: Quarantine = client.get("/quarantine").await?;
+            let list = &response.releases;
+            output::print_rows(session.globals.output, &response, list, QUARANTINED);
         }
         ReleaseVerb::Quarantine {
             version: Some(version),
         } => {
             let path = format!("/quarantine/{version}");
-            client.post::<api::Done>(&path, &Nothing {}).await?;
+            client
+                .post::<api::WriteOutcome>(&path, &EmptyBody {})
+                .await?;
             note!("quarantined {version}");
         }
         ReleaseVerb::Unquarantine { version } => {
             let path = format!("/quarantine/{version}");
-            client.delete::<api::Done>(&path).await?;
+            client.delete::<api::WriteOutcome>(&path).await?;
             note!(
                 "removed {version} from quarantine; to roll it, run `aegis-updates roll {version}`"
             );
         }
         ReleaseVerb::Make(verb) => {
-            let made = make(verb, session.globals.reason.as_deref()).await;
-            data(&made.map_err(Failure::usage)?);
+            let printed = run_publisher_command(verb, session.globals.reason.as_deref()).await;
+            data(&printed.map_err(Failure::usage)?);
         }
     }
     Ok(Exit::Reached)
@@ -197,34 +199,37 @@ async fn archive(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let answer: Releases = session.client.get("/releases").await?;
-    let list = &answer.releases;
-    output::rows(session.globals.output, &answer, list, RELEASES);
-    for Upload { version, sha256 } in &answer.uploads {
+    let response: Releases = session.client.get("/releases").await?;
+    let list = &response.releases;
+    output::print_rows(session.globals.output, &response, list, RELEASES);
+    for Upload { version, sha256 } in &response.uploads {
         let sha256 = sha256.short();
         note!("uploaded: {version} ({sha256}); to roll it, run `aegis-updates roll {version}`");
     }
-    if answer.url.is_none() {
+    if response.url.is_none() {
         note!(
             "no release repository is trusted; to trust one, run \
              `aegis-updates release trust ROOT --at URL`"
         );
     }
-    if let (Some(url), Some(_)) = (&answer.url, &answer.unreachable) {
+    if let (Some(url), Some(_)) = (&response.url, &response.unreachable) {
         note!("failed to read {url}; showing the last known releases");
     }
-    if let Some(ends) = answer.expires_at.as_ref().and_then(|ends| ends.get(..10)) {
+    if let Some(ends) = response.expires_at.as_ref().and_then(|ends| ends.get(..10)) {
         note!("the repository's signatures expire on {ends}");
     }
-    if answer.window.is_some() {
-        note!("{}", scheduled(answer.window.as_ref(), &answer.cohorts));
+    if response.window.is_some() {
+        note!(
+            "{}",
+            describe_schedule(response.window.as_ref(), &response.cohorts)
+        );
     }
     Ok(())
 }
 
 async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), Failure> {
-    is_program(&file).map_err(Failure::usage)?;
-    sent::upload(session, file, version).await?;
+    check_binary_or_archive(&file).map_err(Failure::usage)?;
+    sent::upload_and_record(session, file, version).await?;
     let known: Releases = session.client.get("/releases").await?;
     let is_signed =
         |release: &api::releases::Release| release.version == version.trim_start_matches('v');
@@ -240,7 +245,7 @@ async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), F
 
 /// Builds the request for `release trust` from the root file and an optional local copy of the
 /// repository.
-fn trusted(
+fn trust_request(
     root: PathBuf,
     url: String,
     product: Option<String>,
@@ -267,7 +272,7 @@ fn trusted(
 async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
     let files = carried::metadata(&copy).map_err(Failure::usage)?;
     let body = ImportMetadata { files };
-    let api::Done { changed } = session.client.post("/releases", &body).await?;
+    let api::WriteOutcome { changed } = session.client.post("/releases", &body).await?;
     let known: Releases = session.client.get("/releases").await?;
     let newest = known.releases.first();
     let newest = newest.map_or("none", |release| release.version.as_str());
@@ -285,17 +290,17 @@ async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
     };
     // An export contains only one release's files, so prefer a release that is in the copy. If
     // there is none, the upload reports what is missing.
-    let there = carried::files(&copy).map_err(Failure::usage)?;
+    let available = carried::files(&copy).map_err(Failure::usage)?;
     let newest = rollable
-        .find(|release| there.contains(&release.file_sha256))
+        .find(|release| available.contains(&release.file_sha256))
         .unwrap_or(newest);
     let version = &newest.version;
-    sent::sent(session, copy, version).await?;
+    sent::upload_file(session, copy, version).await?;
     note!("uploaded {version}; to roll it, run `aegis-updates roll {version}`");
     Ok(())
 }
 
-fn bytes(size: &u64) -> String {
+fn format_size(size: &u64) -> String {
     output::size(&Some(*size))
 }
 

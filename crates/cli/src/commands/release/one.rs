@@ -7,48 +7,48 @@ use aegis_updates_api::releases::{Release, Releases};
 use aegis_updates_core::releases::provenance::Provenance;
 use aegis_updates_host::trust::keys::digest;
 
-use super::{bytes, names};
-use crate::commands::policy::by_itself;
+use super::{format_size, names};
+use crate::commands::policy::format_activation;
 use crate::exit::{Exit, Failure};
 use crate::output::term::{data, note};
 use crate::output::{Column, columns};
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 const RELEASE: &[Column<Release>] = columns![Release:
-    "version" version, "platform" platform, "size" size_bytes as bytes, "sha256" sha256, "notes" notes,
+    "version" version, "platform" platform, "size" size_bytes as format_size, "sha256" sha256, "notes" notes,
     "built from" provenance as source, "certified by" builders as names, "upgrades from" upgrades_from,
     "backs up data" back_up_data, "irreversible" irreversible, "hard fork" hard_fork,
     "runs on" runs_on as names,
-    "can be rolled" not_for_us as can, "rolled automatically" activation as by_itself,
+    "can be rolled" not_for_us as format_rollable, "rolled automatically" activation as format_activation,
 ];
 
-pub async fn show(session: &Session, version: &str) -> Done {
-    let release = signed(session, version).await?;
-    output::fields(session.globals.output, &release, &release, RELEASE);
+pub async fn show(session: &Session, version: &str) -> CommandResult {
+    let release = find_signed_release(session, version).await?;
+    output::print_fields(session.globals.output, &release, &release, RELEASE);
     Ok(Exit::Reached)
 }
 
 /// Checks that a release can be rolled or, with `rebuilt`, that a local binary is identical to it.
 /// The connected member has already verified the signatures against its trusted root.
-pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) -> Done {
-    let release = signed(session, version).await?;
+pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) -> CommandResult {
+    let release = find_signed_release(session, version).await?;
     let Release {
         version, sha256, ..
     } = &release;
-    let against = match rebuilt {
+    let problem = match rebuilt {
         None => release.not_for_us.clone(),
         Some(file) => {
-            let own = digest(file).map_err(Failure::usage)?;
-            (own != *sha256).then(|| {
+            let local_digest = digest(file).map_err(Failure::usage)?;
+            (local_digest != *sha256).then(|| {
                 format!(
-                    "{} does not match the signed release {version}\n  signed  {sha256}\n  yours   {own}\n  \
+                    "{} does not match the signed release {version}\n  signed  {sha256}\n  yours   {local_digest}\n  \
                      help: to see the release's source and build inputs, run `aegis-updates release show {version}`",
                     file.display()
                 )
             })
         }
     };
-    if let Some(why) = against {
+    if let Some(why) = problem {
         note!("{why}");
         return Ok(Exit::Refused);
     }
@@ -65,7 +65,7 @@ pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) ->
     Ok(Exit::Reached)
 }
 
-async fn signed(session: &Session, version: &str) -> Result<Release, Failure> {
+async fn find_signed_release(session: &Session, version: &str) -> Result<Release, Failure> {
     let known: Releases = session.client.get("/releases").await?;
     if known.url.is_none() {
         return Err(Failure::usage(
@@ -98,7 +98,7 @@ fn source(provenance: &Option<Provenance>) -> String {
     )
 }
 
-fn can(not_for_us: &Option<String>) -> String {
+fn format_rollable(not_for_us: &Option<String>) -> String {
     match not_for_us {
         Some(why) => format!("no: {why}"),
         None => "yes".to_owned(),

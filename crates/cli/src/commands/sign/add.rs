@@ -15,9 +15,9 @@ use aegis_updates_core::releases::manifest::Manifest;
 use aegis_updates_core::releases::platform;
 use aegis_updates_core::releases::provenance::Provenance;
 use aegis_updates_host::binary::archive;
-use aegis_updates_host::binary::archive::Unclear;
+use aegis_updates_host::binary::archive::SelectionError;
 use aegis_updates_host::trust::keys::digest;
-use aegis_updates_host::trust::make::Workshop;
+use aegis_updates_host::trust::make::LocalRepository;
 use clap::Args;
 use semver::Version;
 use serde_json::Value;
@@ -25,16 +25,16 @@ use serde_json::Value;
 use super::Signing;
 
 /// The first bytes of an ELF executable.
-const MAGIC: [u8; 4] = *b"\x7fELF";
+const ELF_MAGIC: [u8; 4] = *b"\x7fELF";
 
 #[derive(Debug, Args)]
-pub struct Add {
+pub struct AddArgs {
     /// Repository directory
     directory: PathBuf,
     /// Binary to sign, or an archive that contains it and the files that it needs
     file: PathBuf,
     /// Version that the binary reports
-    #[arg(long, value_parser = version::asked)]
+    #[arg(long, value_parser = version::parse_requested)]
     version: Version,
     /// Product that the release belongs to
     #[arg(long, default_value = "aegis-server", value_name = "NAME")]
@@ -62,7 +62,7 @@ pub struct Add {
     #[arg(long, value_name = "TEXT")]
     notes: Option<String>,
     /// Require older clusters to roll this version first
-    #[arg(long, value_name = "VERSION", value_parser = version::asked)]
+    #[arg(long, value_name = "VERSION", value_parser = version::parse_requested)]
     upgrades_from: Option<Version>,
     /// Mark the release as changing the data format
     ///
@@ -90,7 +90,7 @@ pub struct Add {
     /// Earliest time for automatic rolls, such as 2026-12-24T02:00 (UTC)
     ///
     /// A manual roll ignores this time.
-    #[arg(long, value_name = "TIME", value_parser = ahead)]
+    #[arg(long, value_name = "TIME", value_parser = parse_absolute_time)]
     not_before: Option<String>,
     /// Certificate from `release certify` or `release attest`. Repeatable
     ///
@@ -102,7 +102,7 @@ pub struct Add {
 }
 
 /// Parses an absolute time and returns it in the format that release manifests use.
-fn ahead(text: &str) -> Result<String, String> {
+fn parse_absolute_time(text: &str) -> Result<String, String> {
     match text.parse() {
         Ok(moment @ Moment::At(_)) => Ok(moment.to_string()),
         _ => Err("expected a time in UTC, such as 2026-12-24T02:00".to_owned()),
@@ -111,12 +111,12 @@ fn ahead(text: &str) -> Result<String, String> {
 
 /// Checks that a file is an ELF binary or a supported archive. Everything in a repository is
 /// published, so this keeps a private key or a text file from being added by mistake.
-pub fn is_program(file: &Path) -> Result<(), String> {
-    let unread = |error| format!("failed to read {}: {error}", file.display());
-    let opened = File::open(file).map_err(unread)?;
-    let mut start = [0; MAGIC.len()];
-    let read = opened.read_at(&mut start, 0).map_err(unread)?;
-    if start[..read] == MAGIC || archive::is_one(&opened) {
+pub fn check_binary_or_archive(file: &Path) -> Result<(), String> {
+    let read_error = |error| format!("failed to read {}: {error}", file.display());
+    let opened = File::open(file).map_err(read_error)?;
+    let mut start = [0; ELF_MAGIC.len()];
+    let read = opened.read_at(&mut start, 0).map_err(read_error)?;
+    if start[..read] == ELF_MAGIC || archive::is_archive(&opened) {
         Ok(())
     } else {
         Err(format!(
@@ -126,49 +126,50 @@ pub fn is_program(file: &Path) -> Result<(), String> {
     }
 }
 
-pub async fn add(asked: Add) -> Result<String, String> {
-    is_program(&asked.file)?;
-    let certificates: Result<_, String> = asked
+pub async fn add(args: AddArgs) -> Result<String, String> {
+    check_binary_or_archive(&args.file)?;
+    let certificates: Result<_, String> = args
         .certificate
         .iter()
         .map(|path| certificate(path))
         .collect();
-    let called = asked.program.as_deref();
-    let program = program_in(&asked.file, called.unwrap_or(Path::new(&asked.product)))?;
+    let binary_name = args.program.as_deref();
+    let program =
+        find_binary_in_archive(&args.file, binary_name.unwrap_or(Path::new(&args.product)))?;
     let (name, program) = program.unzip();
     let manifest = Manifest {
-        provenance: provenance(&asked, program)?,
-        product: asked.product,
-        version: asked.version,
-        platform: asked.platform.unwrap_or_else(platform),
-        notes: asked.notes,
+        provenance: provenance(&args, program)?,
+        product: args.product,
+        version: args.version,
+        platform: args.platform.unwrap_or_else(platform),
+        notes: args.notes,
         // A daemon must reject the release if it does not know one of these fields. Ignoring them
         // could install the release over an unsupported version, or leave no way to roll back.
         critical: [
             ("program", program.is_some()),
-            ("upgrades_from", asked.upgrades_from.is_some()),
-            ("back_up_data", asked.back_up_data),
-            ("hard_fork", asked.hard_fork),
-            ("irreversible", asked.irreversible),
+            ("upgrades_from", args.upgrades_from.is_some()),
+            ("back_up_data", args.back_up_data),
+            ("hard_fork", args.hard_fork),
+            ("irreversible", args.irreversible),
         ]
         .into_iter()
-        .filter(|(_, is_said)| *is_said)
-        .map(|(word, _)| word.to_owned())
+        .filter(|(_, is_set)| *is_set)
+        .map(|(field, _)| field.to_owned())
         .collect(),
         program,
-        upgrades_from: asked.upgrades_from,
-        back_up_data: asked.back_up_data,
-        hard_fork: asked.hard_fork,
-        irreversible: asked.irreversible,
+        upgrades_from: args.upgrades_from,
+        back_up_data: args.back_up_data,
+        hard_fork: args.hard_fork,
+        irreversible: args.irreversible,
         revoked: None,
         superseded_by: None,
-        cohort: asked.cohort,
-        not_before: asked.not_before,
+        cohort: args.cohort,
+        not_before: args.not_before,
         certificates: certificates?,
     };
-    let Signing { key, lasts } = asked.signing;
-    let workshop = Workshop::new(asked.directory);
-    let added = workshop.add(&asked.file, &manifest, &key, lasts.as_duration());
+    let Signing { key, lasts } = args.signing;
+    let repository = LocalRepository::new(args.directory);
+    let added = repository.add(&args.file, &manifest, &key, lasts.as_duration());
     added.await?;
     let Manifest {
         product, version, ..
@@ -183,8 +184,8 @@ pub async fn add(asked: Add) -> Result<String, String> {
 /// Reads a DSSE envelope, either bare or inside a Sigstore bundle as build services provide it.
 fn certificate(path: &Path) -> Result<Certificate, String> {
     let read = || -> Result<Certificate, Box<dyn Error>> {
-        let whole: Value = serde_json::from_slice(&std::fs::read(path)?)?;
-        let envelope = whole.get("dsseEnvelope").unwrap_or(&whole);
+        let document: Value = serde_json::from_slice(&std::fs::read(path)?)?;
+        let envelope = document.get("dsseEnvelope").unwrap_or(&document);
         Ok(serde_json::from_value(envelope.clone())?)
     };
     read().map_err(|why| format!("failed to read certificate {}: {why}", path.display()))
@@ -192,12 +193,12 @@ fn certificate(path: &Path) -> Result<Certificate, String> {
 
 /// Builds the release's provenance if `--source` was given. `program` is the binary's digest if the
 /// file is an archive.
-fn provenance(asked: &Add, program: Option<Digest>) -> Result<Option<Provenance>, String> {
-    let Some((source, commit)) = asked.source.clone().zip(asked.commit.clone()) else {
+fn provenance(args: &AddArgs, program: Option<Digest>) -> Result<Option<Provenance>, String> {
+    let Some((source, commit)) = args.source.clone().zip(args.commit.clone()) else {
         return Ok(None);
     };
     let mut inputs = BTreeMap::new();
-    for path in &asked.input {
+    for path in &args.input {
         let name = path.file_name().unwrap_or_default().display();
         if inputs.insert(name.to_string(), digest(path)?).is_some() {
             return Err(format!(
@@ -205,9 +206,9 @@ fn provenance(asked: &Add, program: Option<Digest>) -> Result<Option<Provenance>
             ));
         }
     }
-    let program = program.map_or_else(|| digest(&asked.file), Ok)?;
+    let program = program.map_or_else(|| digest(&args.file), Ok)?;
     Ok(Some(Provenance::new(
-        &asked.product,
+        &args.product,
         source,
         commit,
         inputs,
@@ -217,18 +218,21 @@ fn provenance(asked: &Add, program: Option<Digest>) -> Result<Option<Provenance>
 
 /// Returns the path and digest of the database binary in an archive, or `None` if `file` is not an
 /// archive.
-fn program_in(file: &Path, called: &Path) -> Result<Option<(PathBuf, Digest)>, String> {
-    let unread = |why: String| format!("{}: {why}", file.display());
-    let opened = File::open(file).map_err(|error| unread(error.to_string()))?;
-    if !archive::is_one(&opened) {
+fn find_binary_in_archive(
+    file: &Path,
+    binary_name: &Path,
+) -> Result<Option<(PathBuf, Digest)>, String> {
+    let read_error = |why: String| format!("{}: {why}", file.display());
+    let opened = File::open(file).map_err(|error| read_error(error.to_string()))?;
+    if !archive::is_archive(&opened) {
         return Ok(None);
     }
-    archive::chosen(&opened, called)
+    archive::select_binary(&opened, binary_name)
         .map(Some)
         .map_err(|why| match why {
-            Unclear::Several { .. } => unread(format!(
+            SelectionError::Several { .. } => read_error(format!(
                 "{why}; select the database binary with `--program PATH`"
             )),
-            _ => unread(why.to_string()),
+            _ => read_error(why.to_string()),
         })
 }

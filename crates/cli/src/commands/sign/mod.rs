@@ -5,19 +5,19 @@ mod add;
 
 use std::path::PathBuf;
 
-pub use add::is_program;
+pub use add::check_binary_or_archive;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::plans::version;
 use aegis_updates_core::releases::certificate::Certificate;
 use aegis_updates_host::trust::keys;
-use aegis_updates_host::trust::make::Workshop;
+use aegis_updates_host::trust::make::LocalRepository;
 use aegis_updates_host::trust::publish::publish;
 use clap::{Args, Subcommand};
 use semver::Version;
 
 /// The `release` commands that work only on local files.
 #[derive(Debug, Subcommand)]
-pub enum Make {
+pub enum PublisherVerb {
     /// Generate a signing key pair
     Keygen {
         /// File to write the private key to. The public key is written to FILE.pub
@@ -41,7 +41,7 @@ pub enum Make {
     },
     /// Sign a release and add it to a repository
     #[command(visible_alias = "sign")]
-    Add(Box<add::Add>),
+    Add(Box<add::AddArgs>),
     /// Copy a repository to a web server's directory
     ///
     /// The files are copied in an order that never exposes a partial update to a cluster.
@@ -67,7 +67,7 @@ pub enum Make {
         /// Repository directory
         directory: PathBuf,
         /// Version of the release to revoke
-        #[arg(value_parser = version::asked)]
+        #[arg(value_parser = version::parse_requested)]
         version: Version,
         #[command(flatten)]
         signing: Signing,
@@ -80,10 +80,10 @@ pub enum Make {
         /// Repository directory
         directory: PathBuf,
         /// Version of the superseded release
-        #[arg(value_parser = version::asked)]
+        #[arg(value_parser = version::parse_requested)]
         version: Version,
         /// Version of the release that replaces it
-        #[arg(long, value_name = "VERSION", value_parser = version::asked)]
+        #[arg(long, value_name = "VERSION", value_parser = version::parse_requested)]
         by: Version,
         #[command(flatten)]
         signing: Signing,
@@ -156,9 +156,12 @@ pub struct Signing {
 }
 
 /// Runs a publisher command and returns the text to print. `reason` is the value of `--reason`.
-pub async fn make(verb: Make, reason: Option<&str>) -> Result<String, String> {
+pub async fn run_publisher_command(
+    verb: PublisherVerb,
+    reason: Option<&str>,
+) -> Result<String, String> {
     match verb {
-        Make::Keygen { file } => {
+        PublisherVerb::Keygen { file } => {
             let public = keys::keygen(&file)?;
             Ok(format!(
                 "wrote the private key to {} (keep it secret) and the public key to {}",
@@ -166,15 +169,15 @@ pub async fn make(verb: Make, reason: Option<&str>) -> Result<String, String> {
                 public.display()
             ))
         }
-        Make::Init {
+        PublisherVerb::Init {
             directory,
             root_key,
             threshold,
             signing,
         } => {
-            let workshop = Workshop::new(directory);
+            let repository = LocalRepository::new(directory);
             let lasts = signing.lasts.as_duration();
-            let root = workshop
+            let root = repository
                 .init(&root_key, threshold, &signing.key, lasts)
                 .await?;
             Ok(format!(
@@ -182,44 +185,49 @@ pub async fn make(verb: Make, reason: Option<&str>) -> Result<String, String> {
                 root.display()
             ))
         }
-        Make::Add(asked) => add::add(*asked).await,
-        Make::Publish { directory, to } => publish(&directory, &to),
-        Make::Certify(asked) => certify(&asked).await,
-        Make::Attest(asked) => attest(&asked).await,
-        Make::Revoke {
+        PublisherVerb::Add(args) => add::add(*args).await,
+        PublisherVerb::Publish { directory, to } => publish(&directory, &to),
+        PublisherVerb::Certify(args) => certify(&args).await,
+        PublisherVerb::Attest(args) => attest(&args).await,
+        PublisherVerb::Revoke {
             directory,
             version,
             signing,
         } => {
             let why =
                 reason.ok_or("`--reason` is required to revoke a release; operators see it")?;
-            let (workshop, lasts) = (Workshop::new(directory), signing.lasts.as_duration());
-            workshop.revoke(&version, why, &signing.key, lasts).await?;
+            let (repository, lasts) =
+                (LocalRepository::new(directory), signing.lasts.as_duration());
+            repository
+                .revoke(&version, why, &signing.key, lasts)
+                .await?;
             Ok(format!("revoked {version}"))
         }
-        Make::Supersede {
+        PublisherVerb::Supersede {
             directory,
             version,
             by,
             signing,
         } => {
-            let (workshop, lasts) = (Workshop::new(directory), signing.lasts.as_duration());
-            let done = workshop.supersede(&version, &by, &signing.key, lasts);
+            let (repository, lasts) =
+                (LocalRepository::new(directory), signing.lasts.as_duration());
+            let done = repository.supersede(&version, &by, &signing.key, lasts);
             done.await?;
             Ok(format!("{version} is superseded by {by}"))
         }
-        Make::Rotate {
+        PublisherVerb::Rotate {
             directory,
             root_key,
             signing,
         } => {
-            let (workshop, lasts) = (Workshop::new(directory), signing.lasts.as_duration());
-            workshop.rotate(&root_key, &signing.key, lasts).await?;
+            let (repository, lasts) =
+                (LocalRepository::new(directory), signing.lasts.as_duration());
+            repository.rotate(&root_key, &signing.key, lasts).await?;
             Ok("renewed the root; only the keys given with --key can now sign releases".to_owned())
         }
-        Make::Renew { directory, signing } => {
-            let workshop = Workshop::new(directory);
-            workshop
+        PublisherVerb::Renew { directory, signing } => {
+            let repository = LocalRepository::new(directory);
+            repository
                 .renew(&signing.key, signing.lasts.as_duration())
                 .await?;
             Ok(format!(
@@ -230,17 +238,17 @@ pub async fn make(verb: Make, reason: Option<&str>) -> Result<String, String> {
     }
 }
 
-async fn certify(asked: &Certify) -> Result<String, String> {
-    let source = (asked.source.as_str(), asked.commit.as_str());
-    let certified = keys::certify(&asked.file, &asked.builder, source, &asked.key);
-    printed(&certified.await?)
+async fn certify(args: &Certify) -> Result<String, String> {
+    let source = (args.source.as_str(), args.commit.as_str());
+    let certified = keys::certify(&args.file, &args.builder, source, &args.key);
+    to_json(&certified.await?)
 }
 
-async fn attest(asked: &Attest) -> Result<String, String> {
-    let attested = keys::attest(&asked.file, &asked.verifier, &asked.evidence, &asked.key);
-    printed(&attested.await?)
+async fn attest(args: &Attest) -> Result<String, String> {
+    let attested = keys::attest(&args.file, &args.verifier, &args.evidence, &args.key);
+    to_json(&attested.await?)
 }
 
-fn printed(certificate: &Certificate) -> Result<String, String> {
+fn to_json(certificate: &Certificate) -> Result<String, String> {
     serde_json::to_string(certificate).map_err(|error| error.to_string())
 }

@@ -12,42 +12,42 @@ use std::io::IsTerminal as _;
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::Explanation;
 use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
-use aegis_updates_core::base::duration::told;
-use aegis_updates_core::base::text::few;
+use aegis_updates_core::base::duration::format_duration;
+use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::decision::waiting::{Help, Wait, WaitKind};
 
 use super::compat;
 use crate::args::Format;
 use crate::exit::Exit;
-use crate::{Done, Session, output};
+use crate::{CommandResult, Session, output};
 
 /// The column at which text is wrapped. Most terminals are at least this wide, and longer lines are
 /// hard to read.
 pub const WIDTH: usize = 100;
-const BAR: usize = 20;
+const PROGRESS_BAR_WIDTH: usize = 20;
 /// Maximum number of waits with the same code to print in full. An unreachable rack, for example,
 /// causes one per host.
-const ALIKE_MAX: usize = 5;
+const MAX_SIMILAR_WAITS: usize = 5;
 
-pub(crate) async fn status(session: &Session) -> Done {
+pub(crate) async fn status(session: &Session) -> CommandResult {
     let summary: Summary = session.client.get("/summary").await?;
     match session.globals.output {
         Format::Table => {
             let mut lines = screen(&summary, is_coloured());
-            lines.extend(stops(&summary));
+            lines.extend(cancel_hints(&summary));
             print(&lines);
         }
         Format::Name => print_names(summary.nodes.iter().map(|node| node.node.as_str())),
-        format => output::document(format, &compat::status(session, &summary).await),
+        format => output::print_document(format, &compat::status(session, &summary).await),
     }
     Ok(Exit::Reached)
 }
 
 /// Returns the commands that cancel the running plans, so that an operator does not have to look
 /// them up during an incident.
-fn stops(summary: &Summary) -> Vec<String> {
-    let moves = matches!(summary.verdict, Verdict::Updating | Verdict::Restarting);
-    let Some(progress) = summary.progress.filter(|_| moves) else {
+fn cancel_hints(summary: &Summary) -> Vec<String> {
+    let is_running = matches!(summary.verdict, Verdict::Updating | Verdict::Restarting);
+    let Some(progress) = summary.progress.filter(|_| is_running) else {
         return Vec::new();
     };
     let plans = std::iter::once(&progress.plan).chain(&summary.beside);
@@ -64,15 +64,15 @@ fn stops(summary: &Summary) -> Vec<String> {
 }
 
 /// Runs `explain` for the given plan, or for the whole cluster.
-pub(crate) async fn explain(session: &Session, named: Option<String>) -> Done {
+pub(crate) async fn explain(session: &Session, named: Option<String>) -> CommandResult {
     let format = session.globals.output;
     match named {
         Some(id) => {
-            let answer: Explanation = session.client.get(&format!("/plans/{id}/explain")).await?;
+            let response: Explanation = session.client.get(&format!("/plans/{id}/explain")).await?;
             match format {
-                Format::Table => print(&explained(&answer)),
-                Format::Name => print_names(answer.waits.iter().map(|wait| wait.code.as_str())),
-                _ => output::document(format, &answer),
+                Format::Table => print(&explain_plan(&response)),
+                Format::Name => print_names(response.waits.iter().map(|wait| wait.code.as_str())),
+                _ => output::print_document(format, &response),
             }
         }
         None => {
@@ -80,7 +80,7 @@ pub(crate) async fn explain(session: &Session, named: Option<String>) -> Done {
             match format {
                 Format::Table => print(&reasons(&summary)),
                 Format::Name => print_names(summary.waits.iter().map(|wait| wait.code.as_str())),
-                _ => output::document(format, &compat::explain(session, &summary).await),
+                _ => output::print_document(format, &compat::explain(session, &summary).await),
             }
         }
     }
@@ -103,7 +103,7 @@ pub fn is_coloured() -> bool {
 
 /// Renders the status screen: the verdict, the nodes, and then the waits with their remedies.
 pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
-    let mut lines = wrapped(&first_line(summary), WIDTH, "    ");
+    let mut lines = wrapped(&headline(summary), WIDTH, "    ");
     if coloured && let Some(first) = lines.first_mut() {
         let word = word(summary.verdict);
         let colour = match summary.verdict {
@@ -117,32 +117,32 @@ pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
         };
         *first = first.replacen(word, &format!("\x1b[1;{colour}m{word}\x1b[0m"), 1);
     }
-    lines.extend(why_back(summary));
+    lines.extend(rollback_reason(summary));
     lines.push(String::new());
     lines.extend(nodes::lines(&summary.nodes));
     // Show a transient wait only if it has a deadline after which something else happens.
     let passing = |wait: &&Wait| wait.kind == WaitKind::Passing && wait.left_ms.is_none();
-    let said: Vec<&Wait> = summary.waits.iter().filter(|wait| !passing(wait)).collect();
-    lines.extend(told_of(summary, &said));
+    let listed: Vec<&Wait> = summary.waits.iter().filter(|wait| !passing(wait)).collect();
+    lines.extend(render_waits(summary, &listed));
     // An informational wait needs no action, so the cluster still counts as idle.
     let is_offer = |wait: &&&Wait| wait.kind == WaitKind::Offer;
-    let is_quiet = summary.verdict == Verdict::Ok && said.iter().all(|wait| is_offer(&wait));
-    lines.extend(not_begun(summary, is_quiet));
-    if (is_quiet || summary.verdict == Verdict::Attention)
+    let is_idle = summary.verdict == Verdict::Ok && listed.iter().all(|wait| is_offer(&wait));
+    lines.extend(failed_attempt_lines(summary, is_idle));
+    if (is_idle || summary.verdict == Verdict::Attention)
         && let Some(update) = &summary.newest_update
     {
-        lines.extend(newest(update, is_quiet));
+        lines.extend(last_update_lines(update, is_idle));
     }
     lines
 }
 
 /// Reports a roll that failed before it changed any node. Without this, the "Last update" line
 /// about the previous update would be mistaken for that roll.
-fn not_begun(summary: &Summary, is_quiet: bool) -> Vec<String> {
-    let Some(tried) = summary.not_begun.as_ref().filter(|_| is_quiet) else {
+fn failed_attempt_lines(summary: &Summary, is_idle: bool) -> Vec<String> {
+    let Some(tried) = summary.not_begun.as_ref().filter(|_| is_idle) else {
         return Vec::new();
     };
-    let (to, ago, why) = (&tried.to, told(tried.ended_ms_ago), &tried.why);
+    let (to, ago, why) = (&tried.to, format_duration(tried.ended_ms_ago), &tried.why);
     let text = format!("The roll of {to} failed {ago} ago, before any node was changed: {why}");
     let mut lines = vec![String::new()];
     lines.extend(wrapped(&text, WIDTH, "    "));
@@ -153,28 +153,31 @@ fn not_begun(summary: &Summary, is_quiet: bool) -> Vec<String> {
 ///
 /// With the ATTENTION verdict, the headline already describes the first wait, so only its remedies
 /// are printed.
-fn told_of(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
+fn render_waits(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
     let mut lines = Vec::new();
-    let mut alike: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut subjects_by_code: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (number, wait) in waits.iter().enumerate() {
-        let said = alike.entry(&wait.code).or_default();
-        said.extend(wait.subject.as_deref());
-        if said.len() > ALIKE_MAX {
+        let listed = subjects_by_code.entry(&wait.code).or_default();
+        listed.extend(wait.subject.as_deref());
+        if listed.len() > MAX_SIMILAR_WAITS {
             continue;
         }
         lines.push(String::new());
         if number == 0 && summary.verdict == Verdict::Attention {
-            lines.extend(helps(&wait.help))
+            lines.extend(render_remedies(&wait.help))
         } else {
             lines.extend(sentence(wait))
         }
     }
-    for said in alike.values().filter(|said| said.len() > ALIKE_MAX) {
-        let (told, others) = said.split_at(ALIKE_MAX);
-        let like = told.first().unwrap_or(&"");
+    for listed in subjects_by_code
+        .values()
+        .filter(|listed| listed.len() > MAX_SIMILAR_WAITS)
+    {
+        let (printed, others) = listed.split_at(MAX_SIMILAR_WAITS);
+        let like = printed.first().unwrap_or(&"");
         lines.push(String::new());
         lines.extend(wrapped(
-            &format!("Same as {like}: {}.", few(others)),
+            &format!("Same as {like}: {}.", format_names(others)),
             WIDTH,
             "    ",
         ));
@@ -183,23 +186,27 @@ fn told_of(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
 }
 
 /// Formats the verdict and the headline, with a progress bar if exactly one plan is running.
-fn first_line(summary: &Summary) -> String {
+fn headline(summary: &Summary) -> String {
     let mut line = format!("{}  {}", word(summary.verdict), summary.headline);
-    let moves = matches!(
+    let is_running = matches!(
         summary.verdict,
         Verdict::Updating | Verdict::Restarting | Verdict::GoingBack
     );
-    let moves = moves && summary.beside.is_empty();
-    if let Some(progress) = summary.progress.filter(|one| moves && one.total > 0) {
-        let full = progress.done * BAR / progress.total.max(1);
+    let is_running = is_running && summary.beside.is_empty();
+    if let Some(progress) = summary.progress.filter(|one| is_running && one.total > 0) {
+        let full = progress.done * PROGRESS_BAR_WIDTH / progress.total.max(1);
         let (done, total) = (progress.done, progress.total);
-        let bar = format!("{}>{}", "=".repeat(full), ".".repeat(BAR - full));
+        let bar = format!(
+            "{}>{}",
+            "=".repeat(full),
+            ".".repeat(PROGRESS_BAR_WIDTH - full)
+        );
         line.push_str(&format!("  [{bar}]  {done} of {total}"));
         // Omit the estimate while a node may be rolled back, because it does not include that time.
         let may_end = |wait: &Wait| wait.code == "host_working" && wait.next.is_some();
         let left_ms = progress.left_ms.filter(|left_ms| *left_ms >= 1_000);
         if let Some(left_ms) = left_ms.filter(|_| !summary.waits.iter().any(may_end)) {
-            line.push_str(&format!(", about {} left", told(left_ms)));
+            line.push_str(&format!(", about {} left", format_duration(left_ms)));
         }
     }
     line
@@ -220,13 +227,13 @@ const fn word(verdict: Verdict) -> &'static str {
 
 /// Describes the outcome of the newest update. If the cluster is idle, adds the optional commands
 /// to roll it back or lift its quarantine.
-fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
+fn last_update_lines(update: &NewestUpdate, is_idle: bool) -> Vec<String> {
     let Some(ended_ms_ago) = update.ended_ms_ago else {
         return Vec::new();
     };
     let NewestUpdate { from, to, by, .. } = update;
-    let ago = format!("{} ago", told(ended_ms_ago));
-    let came = match (&update.status, update.taken_back_by) {
+    let ago = format!("{} ago", format_duration(ended_ms_ago));
+    let outcome = match (&update.status, update.taken_back_by) {
         _ if update.past_no_return => format!("{from} → {to}, {ago}, by {by} (irreversible)"),
         (PlanStatus::RolledBack, _) => {
             let why = update.detail.as_deref().map(|why| format!(": {why}"));
@@ -249,12 +256,12 @@ fn newest(update: &NewestUpdate, is_quiet: bool) -> Vec<String> {
         _ => format!("{from} → {to}, {ago}, by {by}"),
     };
     let mut lines = vec![String::new()];
-    lines.extend(wrapped(&format!("Last update: {came}"), WIDTH, "    "));
+    lines.extend(wrapped(&format!("Last update: {outcome}"), WIDTH, "    "));
     // If something is wrong, the waits already list the relevant commands.
-    if is_quiet {
+    if is_idle {
         lines.extend(let_in(update));
     }
-    if is_quiet && !update.back.is_empty() {
+    if is_idle && !update.back.is_empty() {
         // Named in full, because a later plan may have failed before it changed any node.
         lines.push(format!(
             "To roll back {to}:  aegis-updates rollback {}",
@@ -279,31 +286,31 @@ pub fn let_in(update: &NewestUpdate) -> Vec<String> {
 
 /// Renders the output of `explain` for the whole cluster.
 pub fn reasons(summary: &Summary) -> Vec<String> {
-    let mut lines = wrapped(&first_line(summary), WIDTH, "    ");
-    let is_quiet = summary.waits.is_empty() && summary.verdict == Verdict::Ok;
-    if is_quiet {
+    let mut lines = wrapped(&headline(summary), WIDTH, "    ");
+    let is_idle = summary.waits.is_empty() && summary.verdict == Verdict::Ok;
+    if is_idle {
         lines.push("No update is in progress and no action is needed.".to_owned());
     }
-    lines.extend(why_back(summary));
+    lines.extend(rollback_reason(summary));
     let waits: Vec<&Wait> = summary.waits.iter().collect();
-    lines.extend(told_of(summary, &waits));
+    lines.extend(render_waits(summary, &waits));
     // The newest update may be the cause of a problem.
-    if (is_quiet || summary.verdict == Verdict::Attention)
+    if (is_idle || summary.verdict == Verdict::Attention)
         && let Some(update) = &summary.newest_update
     {
-        lines.extend(newest(update, is_quiet));
+        lines.extend(last_update_lines(update, is_idle));
     }
     lines
 }
 
 /// Returns the reason for the running rollback, if it is automatic or the operator gave one.
-fn why_back(summary: &Summary) -> Vec<String> {
-    let turned = summary.progress.map(|progress| progress.plan);
+fn rollback_reason(summary: &Summary) -> Vec<String> {
+    let running_plan = summary.progress.map(|progress| progress.plan);
     let update = summary.newest_update.as_ref();
-    let is_it = |update: &&NewestUpdate| {
-        turned.is_some() && [Some(update.plan), update.taken_back_by].contains(&turned)
+    let is_match = |update: &&NewestUpdate| {
+        running_plan.is_some() && [Some(update.plan), update.taken_back_by].contains(&running_plan)
     };
-    let update = update.filter(is_it);
+    let update = update.filter(is_match);
     let why = update.and_then(|update| update.detail.as_ref());
     match why.filter(|_| summary.verdict == Verdict::GoingBack) {
         Some(why) => wrapped(&format!("Reason: {why}."), WIDTH, "    "),
@@ -312,14 +319,14 @@ fn why_back(summary: &Summary) -> Vec<String> {
 }
 
 /// Renders the output of `explain` for one plan.
-fn explained(answer: &Explanation) -> Vec<String> {
-    let status = output::cell(&answer.status);
-    let is_said = |why: &&String| answer.waits.iter().any(|wait| wait.detail.contains(*why));
-    let why = answer.detail.as_ref().filter(|why| !is_said(why));
+fn explain_plan(response: &Explanation) -> Vec<String> {
+    let status = output::cell(&response.status);
+    let is_listed = |why: &&String| response.waits.iter().any(|wait| wait.detail.contains(*why));
+    let why = response.detail.as_ref().filter(|why| !is_listed(why));
     let why = why.map(|why| format!(": {why}"));
-    let first = format!("{} is {status}{}", answer.plan, why.unwrap_or_default());
+    let first = format!("{} is {status}{}", response.plan, why.unwrap_or_default());
     let mut lines = wrapped(&first, WIDTH, "    ");
-    for wait in &answer.waits {
+    for wait in &response.waits {
         lines.push(String::new());
         lines.extend(sentence(wait));
     }
@@ -337,23 +344,25 @@ pub fn sentence(wait: &Wait) -> Vec<String> {
     let mut text = if named {
         wait.detail.clone()
     } else {
-        capital(&wait.detail)
+        capitalize(&wait.detail)
     };
     if let Some(for_ms) = wait.for_ms.filter(|for_ms| *for_ms >= 1_000) {
-        text.push_str(&format!(" (for {})", told(for_ms)));
+        text.push_str(&format!(" (for {})", format_duration(for_ms)));
     }
     text.push('.');
     if let Some(next) = &wait.next {
-        let when = wait.left_ms.map(|left_ms| format!("In {} ", told(left_ms)));
-        let sentence = capital(&format!("{}{next}.", when.unwrap_or_default()));
+        let when = wait
+            .left_ms
+            .map(|left_ms| format!("In {} ", format_duration(left_ms)));
+        let sentence = capitalize(&format!("{}{next}.", when.unwrap_or_default()));
         text.push_str(&format!(" {sentence}"));
     }
     let mut lines = wrapped(&text, WIDTH, "    ");
-    lines.extend(helps(&wait.help));
+    lines.extend(render_remedies(&wait.help));
     lines
 }
 
-fn capital(text: &str) -> String {
+fn capitalize(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().map(char::to_uppercase);
     first.into_iter().flatten().chain(letters).collect()
@@ -361,7 +370,7 @@ fn capital(text: &str) -> String {
 
 /// Renders remedies as a label and a command. If any pair is too wide, each command gets its own
 /// line. Commands are never wrapped.
-fn helps(help: &[Help]) -> Vec<String> {
+fn render_remedies(help: &[Help]) -> Vec<String> {
     let width = help.iter().map(|help| help.when.chars().count()).max();
     let width = width.unwrap_or(0) + 1;
     let fits = help

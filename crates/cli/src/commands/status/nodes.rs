@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 
 use aegis_updates_api::summary::NodeState;
-use aegis_updates_core::base::duration::told;
+use aegis_updates_core::base::duration::format_duration;
 
 /// Up to this many nodes are listed individually, which fits on one screen with the headline.
-const ALL_MAX: usize = 15;
+const MAX_UNGROUPED_NODES: usize = 15;
 /// In a larger cluster, groups of up to this many nodes are still listed individually.
-const ALIKE_MAX: usize = 3;
+const MAX_EXPANDED_GROUP: usize = 3;
 
 pub fn lines(nodes: &[NodeState]) -> Vec<String> {
-    let rows = if nodes.len() <= ALL_MAX {
+    let rows = if nodes.len() <= MAX_UNGROUPED_NODES {
         nodes.iter().map(row).collect()
     } else {
         grouped(nodes)
@@ -39,26 +39,28 @@ fn grouped(nodes: &[NodeState]) -> Vec<[String; 3]> {
             .push(node);
     }
     let mut groups: Vec<_> = groups.into_iter().collect();
-    groups.sort_by_key(|((doing, _), alike)| (*doing == "serving", alike.len()));
+    groups.sort_by_key(|((doing, _), group)| (*doing == "serving", group.len()));
     let rows = groups
         .into_iter()
-        .flat_map(|((doing, version), alike)| match alike.len() {
-            ..=ALIKE_MAX => alike.into_iter().map(row).collect(),
+        .flat_map(|((doing, version), group)| match group.len() {
+            ..=MAX_EXPANDED_GROUP => group.into_iter().map(row).collect(),
             many => vec![[format!("{many} nodes"), version, doing.to_owned()]],
         });
     rows.collect()
 }
 
 fn row(node: &NodeState) -> [String; 3] {
-    let long = node.for_ms.filter(|for_ms| *for_ms >= 1_000);
-    let long = match node.left_ms.filter(|left_ms| *left_ms >= 1_000) {
-        Some(left_ms) => format!(" ({} left)", told(left_ms)),
-        None => long.map_or_else(String::new, |for_ms| format!(" ({})", told(for_ms))),
+    let duration = node.for_ms.filter(|for_ms| *for_ms >= 1_000);
+    let duration = match node.left_ms.filter(|left_ms| *left_ms >= 1_000) {
+        Some(left_ms) => format!(" ({} left)", format_duration(left_ms)),
+        None => duration.map_or_else(String::new, |for_ms| {
+            format!(" ({})", format_duration(for_ms))
+        }),
     };
     [
         node.node.to_string(),
         version(node),
-        format!("{}{long}", node.doing),
+        format!("{}{duration}", node.doing),
     ]
 }
 
@@ -67,7 +69,7 @@ fn version(node: &NodeState) -> String {
 }
 
 #[test]
-fn of_a_thousand_the_exceptions_come_first() {
+fn large_cluster_lists_exceptions_first() {
     let node = |number| NodeState {
         node: format!("db{number}").parse().unwrap(),
         version: Some(if number < 400 { "1.1.0" } else { "1.0.0" }.to_owned()),

@@ -1,34 +1,34 @@
 //! Tests that a CA rotation advances once every member has completed the phase, regardless of
 //! active plans.
 
-use super::table::{Table, name};
+use super::table::{Fixture, name};
 use crate::base::digest::Digest;
 use crate::decision::authority::wait;
-use crate::fleet::ca_replacement::{Phase, Replacement, Step};
-use crate::state_machine::commands::{AdvanceAuthority, Command};
+use crate::fleet::ca_replacement::{CaRotation, Phase, Step};
+use crate::state_machine::commands::{AdvanceCaRotation, Command};
 
 #[test]
-fn who_is_silent_or_a_phase_behind_is_waited_for_and_named() {
+fn rotation_waits_for_unreachable_or_lagging_members() {
     let authority = Digest::of(b"new");
     let (before, step) = (Phase::Trust, Phase::Show);
     let [before, step] = [before, step].map(|phase| Step { authority, phase });
-    let mut table = Table::of(3);
-    table.plan().cancelling = true;
-    table.state.head.authority = Some(Replacement {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().cancelling = true;
+    fixture.state.head.authority = Some(CaRotation {
         certificate_pem: String::new(),
         step,
     });
     for number in 1..=3 {
-        table.host(number).replaced = Some(step);
+        fixture.host(number).ca_rotation_step = Some(step);
     }
-    let advance = Command::AdvanceAuthority(AdvanceAuthority {
+    let advance = Command::AdvanceCaRotation(AdvanceCaRotation {
         step,
         ready: [1, 2, 3].map(name).into(),
     });
-    assert_eq!(table.decide().proposal, Some(advance));
-    table.host(2).replaced = Some(before);
-    table.silence(3, 0);
-    assert_eq!(table.decide().proposal, None);
-    let wait = wait(&table.state, &table.view).unwrap();
+    assert_eq!(fixture.decide().proposal, Some(advance));
+    fixture.host(2).ca_rotation_step = Some(before);
+    fixture.set_unreachable(3, 0);
+    assert_eq!(fixture.decide().proposal, None);
+    let wait = wait(&fixture.state, &fixture.view).unwrap();
     assert!(wait.detail.ends_with("yet: n2, n3"), "{}", wait.detail);
 }

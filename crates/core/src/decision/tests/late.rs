@@ -1,24 +1,24 @@
 //! Tests of how the leader handles nodes that miss a deadline, stay unhealthy or become
 //! unreachable.
 
-use super::table::{Table, name};
+use super::table::{Fixture, name};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
 use crate::base::ids::PlanId;
 use crate::base::limits::{ISOLATED_AFTER, PERMIT_WAIT, RECONNECT_GRACE};
 use crate::fleet::intent::{Goal, Permit, PermitKind};
-use crate::fleet::node::Answered;
-use crate::fleet::observation::Answer;
+use crate::fleet::node::ReportedResult;
+use crate::fleet::observation::IntentResult;
 use crate::plans::deadlines::Deadlines;
 use crate::plans::plan::{Direction, Status as Plan};
 use crate::plans::progress::{Status, Step};
 use crate::plans::spec::Binary;
-use crate::state_machine::commands::{Command, FailNode, NoteCutOff};
+use crate::state_machine::commands::{Command, FailNode, RecordUnreachable};
 
 /// Returns the node that the leader proposes to fail, and the failure class.
-fn failed(table: &Table) -> Option<(String, Class)> {
-    match table.decide().proposal {
+fn failed(fixture: &Fixture) -> Option<(String, Class)> {
+    match fixture.decide().proposal {
         Some(Command::FailNode(FailNode { node, class, .. })) => Some((node.to_string(), class)),
         _ => None,
     }
@@ -26,20 +26,20 @@ fn failed(table: &Table) -> Option<(String, Class)> {
 
 /// Returns a cluster in which `n2` has this status and a matching intent that its host has not
 /// completed.
-fn told(status: Status) -> Table {
-    let mut table = Table::of(3);
-    table.plan().strategy.deadlines = deadlines();
-    let granted = table.decide().proposal.expect("a grant");
-    table.commit(granted);
-    let goes_back = matches!(status, Status::RollingBack { .. });
-    if goes_back {
-        table.turn();
+fn with_status(status: Status) -> Fixture {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().strategy.deadlines = deadlines();
+    let granted = fixture.decide().proposal.expect("a grant");
+    fixture.commit(granted);
+    let is_rollback = matches!(status, Status::RollingBack { .. });
+    if is_rollback {
+        fixture.begin_rollback();
     }
     let target = Binary {
         version: "1.0.0".to_owned(),
         digest: Digest::of(b"old"),
     };
-    let intent = table.node(2).intent.as_mut().expect("an intent");
+    let intent = fixture.node(2).intent.as_mut().expect("an intent");
     match status {
         Status::Pending | Status::Staging => {
             intent.goal = Goal::Stage {
@@ -58,8 +58,8 @@ fn told(status: Status) -> Table {
         }
         _ => {}
     }
-    table.progress(2).status = status;
-    table
+    fixture.progress(2).status = status;
+    fixture
 }
 
 /// Returns distinct deadlines, none of which is a sum of others, so that a test detects a mix-up.
@@ -83,13 +83,13 @@ fn deadlines() -> Deadlines {
 }
 
 /// Sets the time that `n2` has spent in its current step, in milliseconds.
-fn wait(table: &mut Table, spent: u64) {
-    table.progress(2).since_run_ms = 0;
-    table.state.head.clock.run_ms = spent;
+fn set_elapsed(fixture: &mut Fixture, spent: u64) {
+    fixture.progress(2).since_run_ms = 0;
+    fixture.state.head.clock.run_ms = spent;
 }
 
 #[test]
-fn a_host_has_its_own_deadline_and_the_time_of_a_reconnection_for_every_step() {
+fn step_fails_after_deadline_plus_reconnect_grace() {
     let of = |step| Status::Updating { step };
     let back = |step| Status::RollingBack { step };
     let cases = [
@@ -123,110 +123,110 @@ fn a_host_has_its_own_deadline_and_the_time_of_a_reconnection_for_every_step() {
         (back(Some(Step::Flushing)), 1_001_000, Class::FlushFailed),
     ];
     for (status, deadline, class) in cases {
-        let mut table = told(status.clone());
-        wait(&mut table, deadline + RECONNECT_GRACE.0);
-        assert_eq!(failed(&table), None, "{status:?}");
-        wait(&mut table, deadline + RECONNECT_GRACE.0 + 1);
+        let mut fixture = with_status(status.clone());
+        set_elapsed(&mut fixture, deadline + RECONNECT_GRACE.0);
+        assert_eq!(failed(&fixture), None, "{status:?}");
+        set_elapsed(&mut fixture, deadline + RECONNECT_GRACE.0 + 1);
         let wanted = Some(("n2".to_owned(), class));
-        assert_eq!(failed(&table), wanted, "{status:?}");
+        assert_eq!(failed(&fixture), wanted, "{status:?}");
     }
 }
 
 #[test]
-fn nobody_is_late_who_answered_or_is_silent_or_whose_plan_is_paused() {
+fn deadline_ignores_finished_unreachable_and_paused_nodes() {
     let late = || {
-        let mut table = told(Status::Updating {
+        let mut fixture = with_status(Status::Updating {
             step: Some(Step::Verifying),
         });
-        wait(&mut table, 3_000_000 + RECONNECT_GRACE.0 + 1);
-        table
+        set_elapsed(&mut fixture, 3_000_000 + RECONNECT_GRACE.0 + 1);
+        fixture
     };
     assert!(failed(&late()).is_some());
     let mut answered = late();
-    answered.node(2).answered = Some(Answered {
-        answer: Answer::Reverted,
+    answered.node(2).result = Some(ReportedResult {
+        answer: IntentResult::Reverted,
         acted: false,
     });
     assert_eq!(failed(&answered), None);
-    let mut silent = late();
-    silent.silence(2, 1);
-    assert_eq!(failed(&silent), None);
+    let mut unreachable = late();
+    unreachable.set_unreachable(2, 1);
+    assert_eq!(failed(&unreachable), None);
     let mut paused = late();
     paused.plan().status = Plan::Paused {
         of: Direction::Forward,
         quorum_lost: false,
     };
-    paused.node(2).open = vec![second(&paused)];
+    paused.node(2).open_permits = vec![restart_permit(&paused)];
     assert_eq!(failed(&paused), None);
 }
 
 /// Returns a restart permit for `n2`, which keeps a pause from reverting the node.
-fn second(table: &Table) -> Permit {
+fn restart_permit(fixture: &Fixture) -> Permit {
     Permit {
-        generation: table.state.node(&name(2)).expect("a node").generation,
+        generation: fixture.state.node(&name(2)).expect("a node").generation,
         kind: PermitKind::Restart,
         attempt: 1,
     }
 }
 
 #[test]
-fn only_a_node_that_is_updated_and_not_taken_back_fails_for_staying_ill() {
-    let ill = || {
-        let mut table = Table::of(3);
-        let grace = table.plan().strategy.deadlines.health_grace;
-        table.sicken(2, grace.0 + 1);
-        table
+fn only_updated_nodes_fail_for_staying_unhealthy() {
+    let unhealthy = || {
+        let mut fixture = Fixture::with_nodes(3);
+        let grace = fixture.plan().strategy.deadlines.health_grace;
+        fixture.set_unhealthy(2, grace.0 + 1);
+        fixture
     };
-    assert_eq!(failed(&ill()), None);
-    let mut updated = ill();
-    updated.update([2]);
+    assert_eq!(failed(&unhealthy()), None);
+    let mut updated = unhealthy();
+    updated.mark_updated([2]);
     let wanted = Some(("n2".to_owned(), Class::HealthGateFailed));
     assert_eq!(failed(&updated), wanted);
-    updated.turn();
+    updated.begin_rollback();
     assert_eq!(failed(&updated), None);
 }
 
 #[test]
-fn a_host_that_is_cut_off_is_noted_once_and_again_when_it_is_heard() {
-    let mut table = Table::of(3);
-    let heard = table.host(2).clone();
-    let note = |table: &Table, is_heard| {
+fn reachability_changes_are_recorded_once() {
+    let mut fixture = Fixture::with_nodes(3);
+    let reachable_host = fixture.host(2).clone();
+    let note = |fixture: &Fixture, is_reachable| {
         let (plan, node) = (PlanId(1), name(2));
-        let note = NoteCutOff {
+        let note = RecordUnreachable {
             plan,
             node,
-            is_heard,
+            is_heard: is_reachable,
         };
         assert_eq!(
-            table.decide().proposal,
-            Some(Command::NoteCutOff(note.clone()))
+            fixture.decide().proposal,
+            Some(Command::RecordUnreachable(note.clone()))
         );
-        Command::NoteCutOff(note)
+        Command::RecordUnreachable(note)
     };
-    table.silence(2, ISOLATED_AFTER.0);
-    assert_eq!(table.decide().proposal, None);
-    table.silence(2, ISOLATED_AFTER.0 + 1);
-    let lost = note(&table, false);
-    table.commit(lost);
-    assert_eq!(table.decide().proposal, None);
+    fixture.set_unreachable(2, ISOLATED_AFTER.0);
+    assert_eq!(fixture.decide().proposal, None);
+    fixture.set_unreachable(2, ISOLATED_AFTER.0 + 1);
+    let lost = note(&fixture, false);
+    fixture.commit(lost);
+    assert_eq!(fixture.decide().proposal, None);
     // Mark the nodes as updated, or a grant would take priority.
-    table.progress(2).status = Status::Updated;
-    table.update([1, 3]);
-    *table.host(2) = heard;
-    let back = note(&table, true);
-    table.commit(back);
-    assert_eq!(table.progress(2).cut_off_since_run_ms, None);
+    fixture.progress(2).status = Status::Updated;
+    fixture.mark_updated([1, 3]);
+    *fixture.host(2) = reachable_host;
+    let back = note(&fixture, true);
+    fixture.commit(back);
+    assert_eq!(fixture.progress(2).unreachable_since_run_ms, None);
 }
 
 /// The leader must allow for the data-directory copy, or it would fail a node that is still within
 /// its host's deadline.
 #[test]
-fn a_node_whose_data_are_copied_has_the_time_for_that() {
+fn data_copy_extends_restart_deadline() {
     let step = Some(Step::Restarting);
-    let mut table = told(Status::Updating { step });
-    table.plan().strategy.deadlines.backup = Millis::seconds(100_000);
-    table.state.head.clock.run_ms += 90_000_000;
-    assert!(failed(&table).is_some());
-    table.plan().release.as_mut().unwrap().back_up_data = true;
-    assert_eq!(failed(&table), None);
+    let mut fixture = with_status(Status::Updating { step });
+    fixture.plan().strategy.deadlines.backup = Millis::seconds(100_000);
+    fixture.state.head.clock.run_ms += 90_000_000;
+    assert!(failed(&fixture).is_some());
+    fixture.plan().release.as_mut().unwrap().back_up_data = true;
+    assert_eq!(failed(&fixture), None);
 }

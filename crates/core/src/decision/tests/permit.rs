@@ -1,99 +1,100 @@
 //! Tests of the checks that the leader repeats when a host requests a permit for a disruptive step.
 
-use super::table::{Table, name};
+use super::table::{Fixture, name};
 use crate::base::limits::CACHE_BARRIER_MAX;
-use crate::decision::permit::{cache_barrier, may};
+use crate::decision::permit::{cache_barrier, check_permit};
 use crate::fleet::intent::{Permit, PermitKind};
-use crate::fleet::view::Heard;
+use crate::fleet::view::Liveness;
 use crate::plans::gates::Gate;
 use crate::plans::progress::{Status, Step};
 use crate::state_machine::refusal::Refusal;
 
 /// Checks a drain permit for the node's newest generation.
-fn asked(table: &Table, number: u64) -> Result<(), Refusal> {
+fn request_permit(fixture: &Fixture, number: u64) -> Result<(), Refusal> {
     let name = name(number);
     let permit = Permit {
-        generation: table.state.node(&name).expect("a node").generation,
+        generation: fixture.state.node(&name).expect("a node").generation,
         kind: PermitKind::Drain,
         attempt: 1,
     };
-    may(&table.state, &table.view, &name, &permit)
+    check_permit(&fixture.state, &fixture.view, &name, &permit)
 }
 
-fn shut(table: &Table, number: u64) -> Option<Gate> {
-    match asked(table, number) {
+fn blocking_gate(fixture: &Fixture, number: u64) -> Option<Gate> {
+    match request_permit(fixture, number) {
         Err(Refusal::GateShut { blocked }) => Some(blocked.gate),
         _ => None,
     }
 }
 
 /// Commits the next proposal, and asserts that it is a grant for this node.
-fn granted(mut table: Table, number: u64) -> Table {
-    let proposed = table.decide().proposal.expect("a grant");
-    table.commit(proposed);
+fn granted(mut fixture: Fixture, number: u64) -> Fixture {
+    let proposed = fixture.decide().proposal.expect("a grant");
+    fixture.commit(proposed);
     let name = name(number);
-    let node = table.state.node(&name).expect("a node");
+    let node = fixture.state.node(&name).expect("a node");
     assert!(node.intent.is_some(), "node {number} got no grant");
-    table
+    fixture
 }
 
 #[test]
-fn a_begin_is_appended_by_the_leader_of_an_open_term_only() {
-    let table = || granted(Table::of(3), 2);
-    assert_eq!(asked(&table(), 2), Ok(()));
-    let mut follower = table();
-    follower.view.leads = false;
-    let mut later = table();
+fn permit_requires_leader_of_opened_term() {
+    let fixture = || granted(Fixture::with_nodes(3), 2);
+    assert_eq!(request_permit(&fixture(), 2), Ok(()));
+    let mut follower = fixture();
+    follower.view.is_leader = false;
+    let mut later = fixture();
     later.view.term += 1;
-    let mut unopened = table();
+    let mut unopened = fixture();
     unopened.state.head.term.opened = false;
-    for table in [follower, later, unopened] {
-        assert_eq!(asked(&table, 2), Err(Refusal::NotTheLeader));
+    for fixture in [follower, later, unopened] {
+        assert_eq!(request_permit(&fixture, 2), Err(Refusal::NotTheLeader));
     }
 }
 
 #[test]
-fn the_begin_of_an_update_asks_quorum_voters_and_databases_again() {
-    let table = || granted(Table::of(3), 2);
-    let mut unheard = table();
-    unheard.view.quorum_ack_age = None;
-    assert_eq!(shut(&unheard, 2), Some(Gate::Quorum));
-    let mut behind = table();
-    behind.lag(3);
-    assert_eq!(shut(&behind, 2), Some(Gate::Members));
-    let mut sick = table();
-    sick.sicken(3, 0);
-    assert_eq!(shut(&sick, 2), Some(Gate::Databases));
+fn update_permit_rechecks_quorum_voters_and_databases() {
+    let fixture = || granted(Fixture::with_nodes(3), 2);
+    let mut no_quorum_ack = fixture();
+    no_quorum_ack.view.quorum_ack_age = None;
+    assert_eq!(blocking_gate(&no_quorum_ack, 2), Some(Gate::Quorum));
+    let mut behind = fixture();
+    behind.set_lagging(3);
+    assert_eq!(blocking_gate(&behind, 2), Some(Gate::Members));
+    let mut unhealthy = fixture();
+    unhealthy.set_unhealthy(3, 0);
+    assert_eq!(blocking_gate(&unhealthy, 2), Some(Gate::Databases));
 }
 
 #[test]
-fn the_begin_of_a_rollback_asks_for_databases_unless_its_node_is_unhealthy() {
-    let mut table = Table::of(3);
-    table.update([2]);
-    table.turn();
-    let mut table = granted(table, 2);
-    assert_eq!(asked(&table, 2), Ok(()));
-    table.sicken(3, 0);
-    assert_eq!(shut(&table, 2), Some(Gate::Databases));
-    table.sicken(2, 0);
-    assert_eq!(asked(&table, 2), Ok(()));
-    table.view.quorum_ack_age = None;
-    assert_eq!(shut(&table, 2), Some(Gate::Quorum));
+fn rollback_permit_checks_databases_unless_node_is_unhealthy() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.mark_updated([2]);
+    fixture.begin_rollback();
+    let mut fixture = granted(fixture, 2);
+    assert_eq!(request_permit(&fixture, 2), Ok(()));
+    fixture.set_unhealthy(3, 0);
+    assert_eq!(blocking_gate(&fixture, 2), Some(Gate::Databases));
+    fixture.set_unhealthy(2, 0);
+    assert_eq!(request_permit(&fixture, 2), Ok(()));
+    fixture.view.quorum_ack_age = None;
+    assert_eq!(blocking_gate(&fixture, 2), Some(Gate::Quorum));
 }
 
 #[test]
-fn a_stop_waits_for_members_behind_an_invalidation_but_not_for_ever() {
+fn cache_barrier_waits_for_lagging_members_until_timeout() {
     let behind = || {
-        let mut table = granted(Table::of(3), 2);
-        table.view.hosts.get_mut(&name(3)).unwrap().applied = Some(6);
-        table
+        let mut fixture = granted(Fixture::with_nodes(3), 2);
+        fixture.view.hosts.get_mut(&name(3)).unwrap().applied = Some(6);
+        fixture
     };
-    let waits =
-        |table: &Table, owed| cache_barrier(&table.state, &table.view, &name(2), owed).is_err();
+    let waits = |fixture: &Fixture, required_index| {
+        cache_barrier(&fixture.state, &fixture.view, &name(2), required_index).is_err()
+    };
     assert!(waits(&behind(), 7) && !waits(&behind(), 6));
-    let mut silent = behind();
-    silent.view.hosts.get_mut(&name(3)).unwrap().heard = Heard::Unknown;
-    assert!(!waits(&silent, 7));
+    let mut unreachable = behind();
+    unreachable.view.hosts.get_mut(&name(3)).unwrap().liveness = Liveness::Unknown;
+    assert!(!waits(&unreachable, 7));
     let mut late = behind();
     late.state.head.clock.run_ms += CACHE_BARRIER_MAX.0 + 1;
     assert!(

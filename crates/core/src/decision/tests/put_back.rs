@@ -1,50 +1,50 @@
 //! Tests that a node whose work is no longer wanted is reverted before anything else is decided.
 
-use super::table::{PLAN, Table, name};
+use super::table::{Fixture, PLAN, name};
 use crate::base::ids::NodeName;
 use crate::state_machine::commands::{Command, PausePlan, RevertNode, SkipNode};
 
-fn put_back(table: &Table) -> Option<NodeName> {
-    match table.decide().proposal {
+fn reverted_node(fixture: &Fixture) -> Option<NodeName> {
+    match fixture.decide().proposal {
         Some(Command::RevertNode(RevertNode { node, .. })) => Some(node),
         _ => None,
     }
 }
 
 #[test]
-fn a_node_that_is_skipped_while_it_goes_back_is_put_back() {
-    let mut table = Table::of(3);
-    table.update([1, 2]);
-    table.turn();
-    let Some(Command::Grant(grant)) = table.decide().proposal else {
+fn node_skipped_during_rollback_is_reverted() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.mark_updated([1, 2]);
+    fixture.begin_rollback();
+    let Some(Command::Grant(grant)) = fixture.decide().proposal else {
         panic!("expected a rollback grant");
     };
     let node = grant.node.clone();
-    table.commit(Command::Grant(grant));
-    assert_eq!(put_back(&table), None);
-    table.commit(Command::SkipNode(SkipNode {
+    fixture.commit(Command::Grant(grant));
+    assert_eq!(reverted_node(&fixture), None);
+    fixture.commit(Command::SkipNode(SkipNode {
         plan: PLAN,
         node: node.clone(),
     }));
-    assert_eq!(put_back(&table), Some(node));
+    assert_eq!(reverted_node(&fixture), Some(node));
 }
 
 #[test]
-fn a_node_before_its_boundary_is_put_back_when_its_plan_pauses_or_skips_it() {
+fn pause_or_skip_reverts_node_before_commit_point() {
     let granted = || {
-        let mut table = Table::of(3);
-        let granted = table.decide().proposal.expect("a grant");
-        table.commit(granted);
-        assert_eq!(put_back(&table), None);
-        table
+        let mut fixture = Fixture::with_nodes(3);
+        let granted = fixture.decide().proposal.expect("a grant");
+        fixture.commit(granted);
+        assert_eq!(reverted_node(&fixture), None);
+        fixture
     };
     let mut paused = granted();
     paused.commit(Command::PausePlan(PausePlan { plan: PLAN }));
-    assert_eq!(put_back(&paused), Some(name(2)));
+    assert_eq!(reverted_node(&paused), Some(name(2)));
     let mut skipped = granted();
     skipped.commit(Command::SkipNode(SkipNode {
         plan: PLAN,
         node: name(2),
     }));
-    assert_eq!(put_back(&skipped), Some(name(2)));
+    assert_eq!(reverted_node(&skipped), Some(name(2)));
 }

@@ -10,9 +10,9 @@ use crate::base::ids::{Generation, MemberId, NodeName, PlanId};
 use crate::decision::decide::{Decision, decide};
 use crate::fleet::node::{Node, Slot};
 use crate::fleet::observation::Database;
-use crate::fleet::view::{ClusterView, Heard, Host, Sample, Voter};
+use crate::fleet::view::{ClusterView, Host, Liveness, Sample, Voter};
 use crate::plans::cost::Cost;
-use crate::plans::plan::{Canary, Plan, Scope, Status, Turn};
+use crate::plans::plan::{Canary, Plan, RollbackCause, Scope, Status};
 use crate::plans::progress::{self, Progress};
 use crate::plans::spec::{Binary, Kind, Release};
 use crate::plans::strategy::Strategy;
@@ -26,17 +26,17 @@ pub const PLAN: PlanId = PlanId(1);
 pub const GRACE_MS: u64 = 10_000;
 
 /// The inputs of one decision. Nodes are named `n1`, `n2` and so on, and `n1` is the leader.
-pub struct Table {
+pub struct Fixture {
     pub state: State,
     pub view: ClusterView,
 }
 
-impl Table {
-    pub fn of(nodes: u64) -> Self {
+impl Fixture {
+    pub fn with_nodes(nodes: u64) -> Self {
         let mut state = State::default();
         let mut view = ClusterView {
             me: Some(MemberId(1)),
-            leads: true,
+            is_leader: true,
             term: TERM,
             quorum_ack_age: Some(Millis(50)),
             ..ClusterView::default()
@@ -60,7 +60,7 @@ impl Table {
             state.head.membership.voters.insert(member);
             state.head.membership.members.insert(member);
             view.voters.insert(member, Voter { caught_up: true });
-            view.hosts.insert(name.clone(), heard(true));
+            view.hosts.insert(name.clone(), reachable_host(true));
             state.nodes.insert(node(number));
         }
         let mut plan = plan();
@@ -135,25 +135,25 @@ impl Table {
         self.view.hosts.entry(name(number)).or_default()
     }
 
-    pub fn sicken(&mut self, number: u64, since_ms: u64) {
+    pub fn set_unhealthy(&mut self, number: u64, since_ms: u64) {
         *self.host(number) = Host {
             unhealthy_for: Some(Millis(since_ms)),
-            ..heard(false)
+            ..reachable_host(false)
         };
     }
 
-    pub fn silence(&mut self, number: u64, since_ms: u64) {
+    pub fn set_unreachable(&mut self, number: u64, since_ms: u64) {
         *self.host(number) = Host {
-            heard: Heard::Silent {
+            liveness: Liveness::Unreachable {
                 age: Millis(since_ms),
             },
-            silent_for: Millis(since_ms),
+            unreachable_for: Millis(since_ms),
             ..Host::default()
         };
     }
 
     /// Marks a voter as not caught up.
-    pub fn lag(&mut self, number: u64) {
+    pub fn set_lagging(&mut self, number: u64) {
         self.view.voters.insert(MemberId(number), Voter::default());
     }
 
@@ -167,7 +167,7 @@ impl Table {
     }
 
     /// Marks these nodes as updated.
-    pub fn update(&mut self, numbers: impl IntoIterator<Item = u64>) {
+    pub fn mark_updated(&mut self, numbers: impl IntoIterator<Item = u64>) {
         for number in numbers {
             self.progress(number).status = progress::Status::Updated;
             self.progress(number).permitted = true;
@@ -175,9 +175,9 @@ impl Table {
     }
 
     /// Starts a rollback of all nodes.
-    pub fn turn(&mut self) {
+    pub fn begin_rollback(&mut self) {
         self.plan().status = Status::RollingBack;
-        self.plan().turn = Some(Turn {
+        self.plan().rollback = Some(RollbackCause {
             scope: Scope::All,
             class: crate::base::failure::Class::ManualRollbackRequested,
             since_run_ms: 0,
@@ -189,7 +189,7 @@ pub fn name(number: u64) -> NodeName {
     format!("n{number}").parse().expect("a name")
 }
 
-fn heard(healthy: bool) -> Host {
+fn reachable_host(healthy: bool) -> Host {
     let sample = Sample {
         healthy,
         version: Some("1.0.0".to_owned()),
@@ -203,7 +203,7 @@ fn heard(healthy: bool) -> Host {
         remarks: Default::default(),
     };
     Host {
-        heard: Heard::Lately {
+        liveness: Liveness::Recent {
             age: Millis(100),
             sample: sample.into(),
         },
@@ -222,11 +222,11 @@ fn node(number: u64) -> Node {
         labels: Default::default(),
         zone: None,
         key: None,
-        watched: false,
+        observe_only: false,
         generation: Generation::default(),
         intent: None,
-        open: Vec::new(),
-        answered: None,
+        open_permits: Vec::new(),
+        result: None,
         sequence: 0,
         database: Database::default(),
         slot: None,
@@ -260,8 +260,8 @@ fn plan() -> Plan {
             hard_fork: false,
             irreversible: false,
         }),
-        takes_back: None,
-        asked_nodes: None::<BTreeSet<NodeName>>,
+        rolls_back: None,
+        requested_nodes: None::<BTreeSet<NodeName>>,
         strategy: Strategy::default(),
         revision: 1,
         creator: "operator".to_owned(),
@@ -271,7 +271,7 @@ fn plan() -> Plan {
         ended_wall_ms: None,
         status: Status::InProgress,
         cancelling: false,
-        turn: None,
+        rollback: None,
         notice_until_run_ms: None,
         progressed_run_ms: 0,
         nodes: crate::base::shared::Map::default(),
@@ -284,7 +284,7 @@ fn plan() -> Plan {
         edits: Vec::new(),
         epoch_fence: None,
         past_no_return: false,
-        back_by_hand: false,
+        is_manual_rollback: false,
         snapshot: None,
         data: Default::default(),
         rollback_data: Default::default(),

@@ -1,14 +1,14 @@
 //! Tests that a waiting plan reports the reason, the time left and the commands that would help.
 
-use super::table::Table;
+use super::table::Fixture;
 use crate::base::ids::PlanId;
 use crate::decision::waiting::{Wait, gates};
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::{Direction, Status};
 use crate::plans::progress;
 
-fn only(table: &Table) -> Wait {
-    let decision = table.decide();
+fn single_wait(fixture: &Fixture) -> Wait {
+    let decision = fixture.decide();
     assert_eq!((decision.proposal, decision.handoff), (None, None));
     let [wait] = decision.waits.try_into().expect("one wait");
     wait
@@ -19,13 +19,13 @@ fn commands(wait: Wait) -> Vec<String> {
 }
 
 #[test]
-fn a_plan_that_is_being_cancelled_or_was_given_notice_takes_nobody() {
-    let mut table = Table::of(3);
-    table.plan().cancelling = true;
-    assert_eq!(only(&table).code, "cancelling");
-    let mut table = Table::of(3);
-    table.plan().notice_until_run_ms = Some(5);
-    let wait = only(&table);
+fn cancellation_or_rollback_notice_stops_grants() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().cancelling = true;
+    assert_eq!(single_wait(&fixture).code, "cancelling");
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().notice_until_run_ms = Some(5);
+    let wait = single_wait(&fixture);
     assert_eq!(
         (wait.code.as_str(), wait.left_ms),
         ("rollback_notice", Some(5))
@@ -34,27 +34,27 @@ fn a_plan_that_is_being_cancelled_or_was_given_notice_takes_nobody() {
 }
 
 #[test]
-fn a_paused_plan_says_what_an_operator_can_do_in_its_direction() {
-    let helped = |of, quorum_lost| {
-        let mut table = Table::of(3);
-        table.plan().status = Status::Paused { of, quorum_lost };
-        let wait = only(&table);
+fn paused_plan_suggestions_depend_on_direction() {
+    let suggestions = |of, quorum_lost| {
+        let mut fixture = Fixture::with_nodes(3);
+        fixture.plan().status = Status::Paused { of, quorum_lost };
+        let wait = single_wait(&fixture);
         assert_eq!(wait.code, "paused");
         commands(wait)
     };
     assert_eq!(
-        helped(Direction::Forward, true),
+        suggestions(Direction::Forward, true),
         [
             "aegis-updates plan resume p-1 --forward",
             "aegis-updates rollback p-1"
         ]
     );
     assert_eq!(
-        helped(Direction::Back, false),
+        suggestions(Direction::Back, false),
         ["aegis-updates plan resume p-1"]
     );
     assert_eq!(
-        helped(Direction::Forward, false),
+        suggestions(Direction::Forward, false),
         [
             "aegis-updates plan resume p-1",
             "aegis-updates rollback p-1"
@@ -63,10 +63,10 @@ fn a_paused_plan_says_what_an_operator_can_do_in_its_direction() {
 }
 
 #[test]
-fn a_gate_that_counts_voters_names_the_nodes_that_are_behind() {
-    let mut table = Table::of(3);
-    table.lag(3);
-    let wait = only(&table);
+fn members_check_names_lagging_nodes() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.set_lagging(3);
+    let wait = single_wait(&fixture);
     assert_eq!(
         (wait.code.as_str(), wait.subject.as_deref()),
         ("gate_members", Some("n2"))
@@ -78,48 +78,48 @@ fn a_gate_that_counts_voters_names_the_nodes_that_are_behind() {
 }
 
 #[test]
-fn a_slot_holder_that_is_silent_is_named_with_what_helps() {
-    let mut table = Table::of(5);
-    table.give_slot(4);
-    table.silence(4, 1);
-    assert_eq!(table.waits(), ["gate_slot", "slot_held_by_silent"]);
+fn unreachable_slot_holder_is_reported() {
+    let mut fixture = Fixture::with_nodes(5);
+    fixture.give_slot(4);
+    fixture.set_unreachable(4, 1);
+    assert_eq!(fixture.waits(), ["gate_slot", "slot_held_by_silent"]);
 }
 
 #[test]
-fn what_one_node_waits_for_is_said_while_another_is_taken() {
-    let mut table = Table::of(5);
-    table.plan().strategy.max_unavailable = 2;
-    table.give_slot(4);
-    table.progress(4).status = progress::Status::Updating { step: None };
-    let decision = table.decide();
+fn waits_are_reported_alongside_a_grant() {
+    let mut fixture = Fixture::with_nodes(5);
+    fixture.plan().strategy.max_unavailable = 2;
+    fixture.give_slot(4);
+    fixture.progress(4).status = progress::Status::Updating { step: None };
+    let decision = fixture.decide();
     assert!(decision.proposal.is_some());
     assert_eq!(decision.waits.len(), 1, "expected a wait for n4");
-    let mut back = Table::of(3);
-    back.update([2, 3]);
-    back.turn();
-    back.sicken(2, 0);
-    back.progress(2).since_run_ms = 1;
-    let taken = back
+    let mut rollback = Fixture::with_nodes(3);
+    rollback.mark_updated([2, 3]);
+    rollback.begin_rollback();
+    rollback.set_unhealthy(2, 0);
+    rollback.progress(2).since_run_ms = 1;
+    let grant = rollback
         .decide()
         .proposal
         .expect("a grant for the unhealthy node");
-    back.commit(taken);
-    back.sicken(3, 0);
-    let decision = back.decide();
+    rollback.commit(grant);
+    rollback.set_unhealthy(3, 0);
+    let decision = rollback.decide();
     assert!(decision.proposal.is_some());
     assert_eq!(decision.waits.len(), 1, "expected a wait for n2");
 }
 
 /// One unreachable daemon blocks several checks, and overriding only one of them would not help.
 #[test]
-fn passing_a_gate_is_offered_only_where_it_would_help() {
+fn override_is_suggested_only_if_it_helps() {
     let node = "n2".parse().expect("a name");
-    let is_offered = |shut: &[Gate]| {
-        let shut: Vec<_> = shut
+    let is_offered = |blocked: &[Gate]| {
+        let blocked: Vec<_> = blocked
             .iter()
             .map(|gate| BlockedGate::new(*gate, ""))
             .collect();
-        let mut waits = gates(PlanId(1), &node, &shut);
+        let mut waits = gates(PlanId(1), &node, &blocked);
         waits.any(|wait| !wait.help.is_empty())
     };
     assert!(is_offered(&[Gate::Outsiders]));

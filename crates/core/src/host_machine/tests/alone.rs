@@ -1,64 +1,64 @@
 //! Tests recovery on a host without a quorum, and the detection of external changes.
 
-use super::rig::{Rig, binary, new, old, stage, update};
+use super::rig::{Harness, binary, new, old, stage, update};
 use crate::base::digest::Digest;
 use crate::fleet::intent::{Goal, PermitKind};
-use crate::fleet::observation::{Answer, Notice};
-use crate::host_machine::ledger::Alone;
+use crate::fleet::observation::{IntentResult, Notice};
+use crate::host_machine::ledger::IsolatedRecovery;
 use crate::host_machine::{Failure, FailureKind, Input, Process};
 use crate::plans::deadlines::Deadlines;
 use crate::plans::progress::Step;
 
 #[test]
-fn alone_before_the_boundary_the_node_takes_traffic_again() {
-    let mut rig = Rig::new();
-    rig.grants.remove(&PermitKind::Restart);
-    rig.intend(update());
-    while !rig.entered().contains(&Step::Swapping) {
-        rig.pass(250);
+fn isolation_before_commit_point_reverts_node() {
+    let mut rig = Harness::new();
+    rig.allowed_permits.remove(&PermitKind::Restart);
+    rig.apply_intent(update());
+    while !rig.entered_steps().contains(&Step::Swapping) {
+        rig.run_for(250);
     }
     rig.contact = false;
-    rig.pass(12_000);
+    rig.run_for(12_000);
     rig.assert_clean();
     rig.contact = true;
-    assert!(matches!(rig.finish(), Answer::Returned { .. }));
+    assert!(matches!(rig.finish(), IntentResult::Returned { .. }));
 }
 
 #[test]
-fn alone_past_the_boundary_the_step_is_finished() {
-    let mut rig = Rig::new();
-    rig.failures = vec![("start", Failure::new(FailureKind::Passing, "no"))];
-    rig.intend(update());
-    while !rig.acts.contains(&"stop") {
-        rig.pass(250);
+fn isolation_after_commit_point_finishes_update() {
+    let mut rig = Harness::new();
+    rig.failures = vec![("start", Failure::new(FailureKind::Transient, "no"))];
+    rig.apply_intent(update());
+    while !rig.effects.contains(&"stop") {
+        rig.run_for(250);
     }
     rig.contact = false;
-    rig.pass(30_000);
+    rig.run_for(30_000);
     assert_eq!((rig.starts, rig.running), (1, Some(new().digest)));
     rig.assert_clean();
     rig.contact = true;
-    assert!(matches!(rig.finish(), Answer::Updated { .. }));
+    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
 }
 
 #[test]
-fn alone_with_a_binary_that_does_not_serve_the_way_back_is_restored_once() {
-    let mut rig = Rig::new();
-    rig.sick.insert(new().digest);
-    rig.intend(update());
-    while !rig.acts.contains(&"stop") {
-        rig.pass(250);
+fn isolated_host_restores_rollback_target_once() {
+    let mut rig = Harness::new();
+    rig.unhealthy.insert(new().digest);
+    rig.apply_intent(update());
+    while !rig.effects.contains(&"stop") {
+        rig.run_for(250);
     }
     rig.contact = false;
-    rig.pass(60_000);
+    rig.run_for(60_000);
     assert_eq!((rig.starts, rig.running), (2, Some(old().digest)));
-    rig.sick.insert(old().digest);
-    rig.pass(60_000);
+    rig.unhealthy.insert(old().digest);
+    rig.run_for(60_000);
     assert_eq!(rig.starts, 2, "once");
-    rig.sick.remove(&old().digest);
-    rig.pass(1_000);
+    rig.unhealthy.remove(&old().digest);
+    rig.run_for(1_000);
     rig.contact = true;
-    assert!(matches!(rig.finish(), Answer::Failed { .. }));
-    rig.pass(20_000);
+    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
+    rig.run_for(20_000);
     assert!(matches!(
         rig.notices().as_slice(),
         [Notice::ActedIsolated { .. }]
@@ -67,225 +67,225 @@ fn alone_with_a_binary_that_does_not_serve_the_way_back_is_restored_once() {
 }
 
 #[test]
-fn alone_a_database_that_heals_before_it_is_stopped_is_not_restored() {
-    let mut rig = Rig::new();
-    rig.sick.insert(new().digest);
-    rig.intend(update());
-    while !rig.acts.contains(&"stop") {
-        rig.pass(250);
+fn recovery_before_swap_cancels_restore() {
+    let mut rig = Harness::new();
+    rig.unhealthy.insert(new().digest);
+    rig.apply_intent(update());
+    while !rig.effects.contains(&"stop") {
+        rig.run_for(250);
     }
     rig.contact = false;
     rig.heals_at = Some("prepare");
-    rig.pass(60_000);
+    rig.run_for(60_000);
     assert_eq!((rig.starts, rig.running), (1, Some(new().digest)));
 }
 
 #[test]
-fn alone_with_its_database_down_it_starts_what_is_installed() {
-    let mut rig = Rig::new();
+fn isolated_host_starts_stopped_database() {
+    let mut rig = Harness::new();
     rig.contact = false;
-    rig.pass(15_000);
+    rig.run_for(15_000);
     rig.running = None;
-    rig.pass(1_000);
+    rig.run_for(1_000);
     assert_eq!((rig.starts, rig.running), (1, Some(old().digest)));
     rig.contact = true;
-    rig.pass(5_000);
+    rig.run_for(5_000);
     assert!(matches!(
         rig.notices().as_slice(),
         [Notice::ActedIsolated { .. }]
     ));
-    assert_eq!(rig.host.ledger.alone, None);
+    assert_eq!(rig.host.ledger.recovery, None);
 }
 
 #[test]
-fn with_contact_a_database_that_is_down_is_not_started_by_itself() {
-    let mut rig = Rig::new();
+fn connected_host_does_not_start_stopped_database() {
+    let mut rig = Harness::new();
     rig.running = None;
-    rig.pass(60_000);
+    rig.run_for(60_000);
     assert_eq!(rig.starts, 0);
 }
 
 #[test]
-fn alone_it_never_starts_a_file_that_it_does_not_know() {
-    let mut rig = Rig::new();
+fn isolated_host_never_starts_unknown_binary() {
+    let mut rig = Harness::new();
     rig.contact = false;
-    rig.pass(15_000);
+    rig.run_for(15_000);
     rig.installed = Digest::of(b"somebody else's");
     rig.running = None;
-    rig.pass(60_000);
-    assert!(rig.acts.is_empty());
+    rig.run_for(60_000);
+    assert!(rig.effects.is_empty());
 }
 
 #[test]
-fn unknown_hands_are_noticed_once_and_our_own_are_not() {
-    let mut rig = Rig::new();
+fn only_external_changes_are_reported_once() {
+    let mut rig = Harness::new();
     rig.installed = Digest::of(b"somebody else's");
-    rig.pass(5_000);
+    rig.run_for(5_000);
     assert!(matches!(
         rig.notices().as_slice(),
         [Notice::ExternalChange { .. }]
     ));
-    let mut rig = Rig::new();
+    let mut rig = Harness::new();
     rig.pid = 77;
-    rig.pass(5_000);
+    rig.run_for(5_000);
     assert_eq!(
         rig.notices(),
         Vec::<&Notice>::new(),
         "our supervisor restarted it"
     );
-    rig.kept = false;
+    rig.supervised = false;
     rig.pid = 78;
-    rig.pass(5_000);
+    rig.run_for(5_000);
     assert_eq!(rig.notices().len(), 1);
     // The supervisor starts only the installed binary, so any other is an external change.
-    let mut rig = Rig::new();
+    let mut rig = Harness::new();
     rig.running = Some(Digest::of(b"somebody else's"));
-    rig.pass(5_000);
+    rig.run_for(5_000);
     assert_eq!(rig.notices().len(), 1);
-    let is = |pid| Process {
+    let process = |pid| Process {
         pid,
         started: 1,
-        kept: true,
+        supervised: true,
     };
-    assert!(is(1).is(&is(1)) && !is(1).is(&is(2)));
+    assert!(process(1).is_same_process(&process(1)) && !process(1).is_same_process(&process(2)));
 }
 
 #[test]
-fn a_healthy_database_is_left_as_it_is() {
-    let mut rig = Rig::new();
+fn inactive_plan_leaves_healthy_database_alone() {
+    let mut rig = Harness::new();
     rig.applied.live = false;
-    rig.intend(stage(None));
-    rig.pass(60_000);
-    assert!(rig.acts.is_empty());
-    rig.intend(Goal::Revert);
-    assert_eq!(rig.finish(), Answer::Reverted);
+    rig.apply_intent(stage(None));
+    rig.run_for(60_000);
+    assert!(rig.effects.is_empty());
+    rig.apply_intent(Goal::Revert);
+    assert_eq!(rig.finish(), IntentResult::Reverted);
 }
 
 #[test]
-fn alone_a_node_kept_from_traffic_for_work_that_is_not_begun_is_given_back() {
-    let mut rig = Rig::new();
-    rig.intend(update());
+fn isolation_returns_unready_node_to_rotation() {
+    let mut rig = Harness::new();
+    rig.apply_intent(update());
     while rig.ready {
-        rig.pass(250);
+        rig.run_for(250);
     }
     assert!(
         !rig.drained,
         "the adapter drains only after the grace period"
     );
-    rig.grants.clear();
-    rig.intend(update());
+    rig.allowed_permits.clear();
+    rig.apply_intent(update());
     rig.contact = false;
-    rig.pass(11_000);
+    rig.run_for(11_000);
     rig.assert_clean();
     rig.contact = true;
-    assert!(matches!(rig.finish(), Answer::Returned { .. }));
+    assert!(matches!(rig.finish(), IntentResult::Returned { .. }));
 }
 
 #[test]
-fn alone_a_database_that_runs_is_left_to_run_however_sick() {
-    let mut rig = Rig::new();
+fn isolated_host_leaves_unhealthy_process_running() {
+    let mut rig = Harness::new();
     rig.contact = false;
-    rig.sick.insert(old().digest);
-    rig.pass(60_000);
+    rig.unhealthy.insert(old().digest);
+    rig.run_for(60_000);
     assert_eq!(
-        (rig.acts.as_slice(), rig.host.ledger.alone),
+        (rig.effects.as_slice(), rig.host.ledger.recovery),
         ([].as_slice(), None)
     );
 }
 
 /// An updated node crashes without a quorum. The host starts it and waits for the plan's timeouts.
 #[test]
-fn alone_what_was_started_has_the_time_of_its_plan_to_serve_before_the_way_back_is_taken() {
-    let mut rig = Rig::new();
-    rig.intend(update());
+fn isolated_restore_waits_for_plan_timeouts() {
+    let mut rig = Harness::new();
+    rig.apply_intent(update());
     rig.finish();
     rig.contact = false;
-    rig.pass(12_000);
-    rig.sick.insert(new().digest);
-    (rig.running, rig.acts) = (None, Vec::new());
-    rig.pass(250);
-    assert_eq!(rig.acts, ["start"]);
-    let Some(Alone::Started { at_ms }) = rig.host.ledger.alone else {
-        panic!("{:?}", rig.host.ledger.alone);
+    rig.run_for(12_000);
+    rig.unhealthy.insert(new().digest);
+    (rig.running, rig.effects) = (None, Vec::new());
+    rig.run_for(250);
+    assert_eq!(rig.effects, ["start"]);
+    let Some(IsolatedRecovery::Started { at_ms }) = rig.host.ledger.recovery else {
+        panic!("{:?}", rig.host.ledger.recovery);
     };
-    let deadlines = Rig::deadlines();
+    let deadlines = Harness::deadlines();
     rig.now.ms = at_ms + deadlines.start.0 + deadlines.verify.0 - 1;
-    rig.tell(Input::HealthProbe(rig.probe()));
-    assert_eq!(rig.acts, ["start"]);
+    rig.send(Input::HealthProbe(rig.probe()));
+    assert_eq!(rig.effects, ["start"]);
     rig.now.ms += 1;
-    rig.tell(Input::HealthProbe(rig.probe()));
-    rig.pass(1_000);
-    assert_eq!(rig.acts, ["start", "prepare", "swap", "stop", "start"]);
+    rig.send(Input::HealthProbe(rig.probe()));
+    rig.run_for(1_000);
+    assert_eq!(rig.effects, ["start", "prepare", "swap", "stop", "start"]);
     assert_eq!(rig.running, Some(old().digest));
 }
 
 #[test]
-fn alone_it_starts_what_ran_here_and_what_was_good_here() {
-    for (ran, lies) in [(new(), new()), (new(), old())] {
-        let mut rig = Rig::new();
-        rig.sick.insert(new().digest);
-        (rig.running, rig.installed) = (Some(ran.digest), lies.digest);
+fn isolated_host_starts_previously_run_binaries() {
+    for (ran, installed) in [(new(), new()), (new(), old())] {
+        let mut rig = Harness::new();
+        rig.unhealthy.insert(new().digest);
+        (rig.running, rig.installed) = (Some(ran.digest), installed.digest);
         rig.contact = false;
-        rig.pass(15_000);
+        rig.run_for(15_000);
         assert_eq!(rig.host.ledger.good, Some(old()));
         rig.running = None;
-        rig.pass(1_000);
-        assert_eq!((rig.starts, rig.running), (1, Some(lies.digest)));
+        rig.run_for(1_000);
+        assert_eq!((rig.starts, rig.running), (1, Some(installed.digest)));
     }
 }
 
 /// A package upgrade followed by a reboot, after which systemd or PM2 starts the installed binary.
 #[test]
-fn a_file_that_somebody_installed_and_that_never_serves_gives_way_to_the_last_good_one() {
-    let mut rig = Rig::new();
-    rig.pass(2_000);
+fn unhealthy_external_binary_is_replaced_by_last_good() {
+    let mut rig = Harness::new();
+    rig.run_for(2_000);
     let packaged = binary("2.0.0").digest;
-    rig.sick.insert(packaged);
+    rig.unhealthy.insert(packaged);
     (rig.running, rig.installed) = (Some(packaged), packaged);
     let deadlines = Deadlines::default();
-    rig.pass(deadlines.start.0 + deadlines.verify.0 - 2_000);
+    rig.run_for(deadlines.start.0 + deadlines.verify.0 - 2_000);
     assert_eq!(
-        rig.acts,
+        rig.effects,
         Vec::<&str>::new(),
         "no restore before the timeouts"
     );
-    rig.pass(5_000);
-    assert_eq!(rig.acts, ["prepare", "swap", "stop", "start"]);
+    rig.run_for(5_000);
+    assert_eq!(rig.effects, ["prepare", "swap", "stop", "start"]);
     assert_eq!(rig.running, Some(old().digest));
-    let told = rig.notices();
+    let notices = rig.notices();
     assert!(
-        matches!(&told[..], [.., Notice::ExternalChange { detail }] if detail.contains("restored the last good binary")),
-        "{told:?}"
+        matches!(&notices[..], [.., Notice::ExternalChange { detail }] if detail.contains("restored the last good binary")),
+        "{notices:?}"
     );
 
     // A binary stays if an operator accepted it or it is healthy.
     for accepted in [true, false] {
-        let mut rig = Rig::new();
-        rig.pass(2_000);
-        rig.sick.extend(accepted.then_some(packaged));
+        let mut rig = Harness::new();
+        rig.run_for(2_000);
+        rig.unhealthy.extend(accepted.then_some(packaged));
         rig.applied.accepted = accepted.then_some(packaged);
         (rig.running, rig.installed) = (Some(packaged), packaged);
-        rig.pass(deadlines.start.0 + deadlines.verify.0 + 5_000);
-        assert_eq!(rig.acts, Vec::<&str>::new());
+        rig.run_for(deadlines.start.0 + deadlines.verify.0 + 5_000);
+        assert_eq!(rig.effects, Vec::<&str>::new());
     }
 }
 
 #[test]
-fn alone_a_database_that_heals_after_the_swap_is_not_stopped_and_gets_its_file_back() {
-    let mut rig = Rig::new();
-    rig.sick.insert(new().digest);
-    rig.intend(update());
-    assert!(matches!(rig.finish(), Answer::Failed { .. }));
-    rig.acts.clear();
+fn recovery_after_swap_undoes_restore() {
+    let mut rig = Harness::new();
+    rig.unhealthy.insert(new().digest);
+    rig.apply_intent(update());
+    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
+    rig.effects.clear();
     (rig.contact, rig.heals_at) = (false, Some("swap"));
-    rig.pass(75_000);
+    rig.run_for(75_000);
     assert!(
-        rig.acts
+        rig.effects
             .starts_with(&["prepare", "swap", "prepare", "swap"]),
         "{:?}",
-        rig.acts
+        rig.effects
     );
-    assert!(!rig.acts.contains(&"stop"));
+    assert!(!rig.effects.contains(&"stop"));
     assert_eq!(
         (rig.running, rig.installed),
         (Some(new().digest), new().digest)
@@ -293,30 +293,30 @@ fn alone_a_database_that_heals_after_the_swap_is_not_stopped_and_gets_its_file_b
 }
 
 #[test]
-fn alone_a_database_that_is_well_and_ill_by_turns_has_its_file_swapped_once() {
-    let mut rig = Rig::new();
-    rig.sick.insert(new().digest);
-    rig.intend(update());
-    assert!(matches!(rig.finish(), Answer::Failed { .. }));
-    rig.acts.clear();
+fn flapping_database_is_swapped_only_once() {
+    let mut rig = Harness::new();
+    rig.unhealthy.insert(new().digest);
+    rig.apply_intent(update());
+    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
+    rig.effects.clear();
     (rig.contact, rig.heals_at) = (false, Some("swap"));
-    rig.pass(75_000);
+    rig.run_for(75_000);
     rig.heals_at = None;
     for _ in 0..5 {
-        rig.sick.insert(new().digest);
-        rig.pass(1_000);
-        rig.sick.clear();
-        rig.pass(1_000);
+        rig.unhealthy.insert(new().digest);
+        rig.run_for(1_000);
+        rig.unhealthy.clear();
+        rig.run_for(1_000);
     }
-    let swaps = rig.acts.iter().filter(|act| **act == "swap");
+    let swaps = rig.effects.iter().filter(|act| **act == "swap");
     assert_eq!(
         swaps.count(),
         2,
         "expected one swap and its undo: {:?}",
-        rig.acts
+        rig.effects
     );
-    rig.sick.insert(new().digest);
-    rig.pass(75_000);
+    rig.unhealthy.insert(new().digest);
+    rig.run_for(75_000);
     assert_eq!(
         rig.running,
         Some(old().digest),

@@ -1,13 +1,13 @@
 //! Tests daemon crashes and reboots. After a crash before or after any effect, the work resumes at
 //! the same step, and no step takes effect twice.
 
-use super::rig::{Dies, Rig, new, old, rollback, stage, update};
+use super::rig::{CrashPoint, Harness, new, old, rollback, stage, update};
 use crate::fleet::intent::PermitKind;
-use crate::fleet::observation::{Answer, Notice};
+use crate::fleet::observation::{IntentResult, Notice};
 use crate::host_machine::Effect;
 use crate::plans::progress::Step;
 
-const ACTS: [&str; 9] = [
+const EFFECTS: [&str; 9] = [
     "drain",
     "wait_drained",
     "flush",
@@ -20,56 +20,70 @@ const ACTS: [&str; 9] = [
 ];
 
 #[test]
-fn a_daemon_that_dies_at_any_act_goes_on() {
-    for act in ACTS {
-        for dies in [Dies::Before, Dies::After] {
-            let mut rig = Rig::new();
-            rig.dies = Some((act, dies));
-            rig.intend(update());
+fn update_resumes_after_crash_at_any_effect() {
+    for act in EFFECTS {
+        for crash_point in [CrashPoint::Before, CrashPoint::After] {
+            let mut rig = Harness::new();
+            rig.crash_at = Some((act, crash_point));
+            rig.apply_intent(update());
             let answer = rig.finish();
             assert!(
-                matches!(answer, Answer::Updated { .. }),
-                "{act} {dies:?}: {answer:?}"
+                matches!(answer, IntentResult::Updated { .. }),
+                "{act} {crash_point:?}: {answer:?}"
             );
-            assert_eq!(rig.dies, None, "{act} was reached");
-            assert_eq!(rig.starts, 1, "{act} {dies:?}");
+            assert_eq!(rig.crash_at, None, "{act} was reached");
+            assert_eq!(rig.starts, 1, "{act} {crash_point:?}");
             assert_eq!(rig.running, Some(new().digest));
-            assert_eq!(rig.notices(), Vec::<&Notice>::new(), "{act} {dies:?}");
-            assert_eq!(rig.entered(), Step::TAKEN, "{act} {dies:?}");
+            assert_eq!(
+                rig.notices(),
+                Vec::<&Notice>::new(),
+                "{act} {crash_point:?}"
+            );
+            assert_eq!(
+                rig.entered_steps(),
+                Step::GRANTED_STEPS,
+                "{act} {crash_point:?}"
+            );
             rig.assert_clean();
         }
     }
 }
 
 #[test]
-fn a_daemon_that_dies_while_putting_back_puts_back() {
+fn revert_resumes_after_crash() {
     for act in ["remove_prepared", "undrain"] {
-        for dies in [Dies::Before, Dies::After] {
-            let mut rig = Rig::new();
-            rig.grants.remove(&PermitKind::Restart);
-            rig.dies = Some((act, dies));
-            rig.intend(update());
+        for crash_point in [CrashPoint::Before, CrashPoint::After] {
+            let mut rig = Harness::new();
+            rig.allowed_permits.remove(&PermitKind::Restart);
+            rig.crash_at = Some((act, crash_point));
+            rig.apply_intent(update());
             let answer = rig.finish();
-            assert!(matches!(answer, Answer::Returned { .. }), "{answer:?}");
-            assert_eq!(rig.dies, None, "{act} was reached");
+            assert!(
+                matches!(answer, IntentResult::Returned { .. }),
+                "{answer:?}"
+            );
+            assert_eq!(rig.crash_at, None, "{act} was reached");
             rig.assert_clean();
         }
     }
 }
 
 #[test]
-fn a_daemon_that_dies_in_a_rollback_goes_on() {
+fn rollback_resumes_after_crash() {
     for act in ["prepare", "swap", "stop", "start", "undrain"] {
-        for dies in [Dies::Before, Dies::After] {
-            let mut rig = Rig::new();
-            rig.intend(update());
+        for crash_point in [CrashPoint::Before, CrashPoint::After] {
+            let mut rig = Harness::new();
+            rig.apply_intent(update());
             rig.finish();
             rig.starts = 0;
-            rig.dies = Some((act, dies));
-            rig.intend(rollback(false));
+            rig.crash_at = Some((act, crash_point));
+            rig.apply_intent(rollback(false));
             let answer = rig.finish();
-            assert!(matches!(answer, Answer::RolledBack { .. }), "{answer:?}");
-            assert_eq!(rig.dies, None, "{act} was reached");
+            assert!(
+                matches!(answer, IntentResult::RolledBack { .. }),
+                "{answer:?}"
+            );
+            assert_eq!(rig.crash_at, None, "{act} was reached");
             assert_eq!((rig.starts, rig.running), (1, Some(old().digest)), "{act}");
             rig.assert_clean();
         }
@@ -77,99 +91,99 @@ fn a_daemon_that_dies_in_a_rollback_goes_on() {
 }
 
 #[test]
-fn a_daemon_that_restarts_at_every_moment_still_ends() {
-    let mut rig = Rig::new();
-    rig.intend(update());
+fn update_finishes_despite_repeated_crashes() {
+    let mut rig = Harness::new();
+    rig.apply_intent(update());
     for _ in 0..200 {
         if rig.applied.answered.is_some() {
             break;
         }
         rig.crash();
-        rig.pass(4_000);
+        rig.run_for(4_000);
     }
-    assert!(matches!(rig.finish(), Answer::Updated { .. }));
+    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
     assert_eq!(rig.starts, 1);
     rig.assert_clean();
 }
 
 #[test]
-fn restarts_beside_a_live_database_touch_nothing() {
-    let mut rig = Rig::new();
+fn daemon_restart_does_not_affect_database() {
+    let mut rig = Harness::new();
     for _ in 0..20 {
         rig.crash();
-        rig.pass(1_000);
+        rig.run_for(1_000);
     }
-    assert_eq!((rig.pid, rig.acts.len()), (1, 0));
+    assert_eq!((rig.pid, rig.effects.len()), (1, 0));
     assert_eq!(rig.notices(), Vec::<&Notice>::new());
 }
 
 #[test]
-fn a_reboot_ends_every_lease() {
-    let mut rig = Rig::new();
-    rig.grants.remove(&PermitKind::Restart);
-    rig.intend(update());
-    while !rig.entered().contains(&Step::Swapping) {
-        rig.pass(250);
+fn reboot_invalidates_permit_lease() {
+    let mut rig = Harness::new();
+    rig.allowed_permits.remove(&PermitKind::Restart);
+    rig.apply_intent(update());
+    while !rig.entered_steps().contains(&Step::Swapping) {
+        rig.run_for(250);
     }
     // Reboot right after a request, while the lease would still be valid by its time alone.
-    let asked = rig.asked.len();
-    while rig.asked.len() == asked {
-        rig.pass(250);
+    let request_count = rig.permit_requests.len();
+    while rig.permit_requests.len() == request_count {
+        rig.run_for(250);
     }
-    let granted = rig.asked.last().cloned().expect("it asked");
+    let granted = rig.permit_requests.last().cloned().expect("it asked");
     // After a reboot, the clock can have the same value as when the permit was requested.
     rig.now.boot = crate::base::digest::Digest::of(b"another boot");
     rig.applied.open.push(granted.clone());
     rig.crash();
     // The drain grace period starts over.
-    while rig.asked.last() == Some(&granted) {
-        assert!(!rig.acts.contains(&"swap"));
-        rig.pass(250);
+    while rig.permit_requests.last() == Some(&granted) {
+        assert!(!rig.effects.contains(&"swap"));
+        rig.run_for(250);
     }
-    assert!(!rig.acts.contains(&"swap"));
+    assert!(!rig.effects.contains(&"swap"));
     assert!(
-        rig.asked
+        rig.permit_requests
             .last()
             .is_some_and(|ask| ask.attempt > granted.attempt)
     );
 }
 
 #[test]
-fn a_report_that_is_lost_is_said_again_and_one_that_is_applied_is_not() {
-    let mut rig = Rig::new();
+fn report_is_resent_until_applied() {
+    let mut rig = Harness::new();
     rig.contact = false;
-    rig.intend(stage(None));
-    rig.pass(3_000);
+    rig.apply_intent(stage(None));
+    rig.run_for(3_000);
     assert!(!rig.host.ledger.outbox.is_empty());
     rig.contact = true;
-    assert_eq!(rig.finish(), Answer::Staged);
-    rig.pass(2_000);
+    assert_eq!(rig.finish(), IntentResult::Staged);
+    rig.run_for(2_000);
     assert!(rig.host.ledger.outbox.is_empty());
     let answers = rig.reports.len();
-    rig.pass(5_000);
+    rig.run_for(5_000);
     assert_eq!(rig.reports.len(), answers);
 }
 
 #[test]
-fn nothing_begins_while_an_older_act_is_in_flight() {
-    let mut rig = Rig::new();
+fn new_generation_waits_for_running_effect() {
+    let mut rig = Harness::new();
     let act = Effect::Flush {
         delegates: false,
-        timeout: Rig::deadlines().flush,
+        timeout: Harness::deadlines().flush,
     };
     rig.hold(act.name());
-    rig.intend(update());
-    rig.pass(10_000);
-    assert_eq!(rig.acts.last(), Some(&"flush"));
-    rig.intend(rollback(false));
-    rig.pass(10_000);
+    rig.apply_intent(update());
+    rig.run_for(10_000);
+    assert_eq!(rig.effects.last(), Some(&"flush"));
+    rig.apply_intent(rollback(false));
+    rig.run_for(10_000);
     assert_eq!(
-        rig.acts.last(),
+        rig.effects.last(),
         Some(&"flush"),
         "the previous effect is still running"
     );
     rig.release();
-    assert!(matches!(rig.finish(), Answer::RolledBack { .. }));
+    assert!(matches!(rig.finish(), IntentResult::RolledBack { .. }));
     assert_eq!(rig.starts, 0);
     rig.assert_clean();
 }

@@ -1,29 +1,29 @@
 //! Tests the report outbox: ordering, resending, dropping and debouncing.
 
-use super::rig::{Rig, new, old, stage, update};
+use super::rig::{Harness, new, old, stage, update};
 use crate::fleet::intent::{Goal, PermitKind};
-use crate::fleet::observation::{Answer, Notice, Observation, Report};
+use crate::fleet::observation::{IntentResult, Notice, Observation, Report};
 use crate::host_machine::Input;
 
-fn outbox(rig: &Rig) -> &[Observation] {
+fn outbox(rig: &Harness) -> &[Observation] {
     &rig.host.ledger.outbox
 }
 
 /// Makes the database unhealthy for `ms`, then healthy for three seconds.
-fn flap(rig: &mut Rig, ms: u64) {
-    rig.sick.insert(old().digest);
-    rig.pass(ms);
-    rig.sick.clear();
-    rig.pass(3_000);
+fn flap(rig: &mut Harness, ms: u64) {
+    rig.unhealthy.insert(old().digest);
+    rig.run_for(ms);
+    rig.unhealthy.clear();
+    rig.run_for(3_000);
 }
 
 #[test]
-fn a_report_that_the_log_does_not_show_is_said_again_each_second_before_any_later_one() {
-    let mut rig = Rig::new();
+fn oldest_report_is_resent_every_second() {
+    let mut rig = Harness::new();
     rig.contact = false;
     rig.proposed.clear();
-    rig.intend(stage(None));
-    rig.pass(5_000);
+    rig.apply_intent(stage(None));
+    rig.run_for(5_000);
     let oldest = outbox(&rig)[0].sequence;
     assert!(outbox(&rig).len() > 1);
     assert!(rig.proposed.iter().all(|(sequence, _)| *sequence == oldest));
@@ -37,69 +37,79 @@ fn a_report_that_the_log_does_not_show_is_said_again_each_second_before_any_late
 }
 
 #[test]
-fn health_that_flaps_is_not_reported_and_a_change_that_lasts_is() {
-    let mut rig = Rig::new();
-    let told = rig.reports.len();
+fn health_changes_are_debounced() {
+    let mut rig = Harness::new();
+    let reported = rig.reports.len();
     flap(&mut rig, 750);
-    assert_eq!(rig.reports.len(), told);
+    assert_eq!(rig.reports.len(), reported);
     flap(&mut rig, 1_000);
     assert_eq!(
         rig.reports.len(),
-        told + 2,
+        reported + 2,
         "one report for unhealthy and one for healthy"
     );
 }
 
 #[test]
-fn a_refused_report_is_dropped_but_for_the_answer_that_the_log_waits_for() {
-    let mut rig = Rig::new();
+fn rejected_report_is_dropped_unless_awaited() {
+    let mut rig = Harness::new();
     rig.contact = false;
-    rig.intend(stage(None));
-    rig.pass(5_000);
-    let of = |rig: &Rig, wanted: fn(&Report) -> bool| {
-        let found = outbox(rig).iter().find(|kept| wanted(&kept.report));
-        found.map(|kept| kept.sequence)
+    rig.apply_intent(stage(None));
+    rig.run_for(5_000);
+    let of = |rig: &Harness, wanted: fn(&Report) -> bool| {
+        let found = outbox(rig).iter().find(|pending| wanted(&pending.report));
+        found.map(|pending| pending.sequence)
     };
     let entered = |report: &Report| matches!(report, Report::Entered(_));
     let answered = |report: &Report| matches!(report, Report::Answered { .. });
-    let kept = outbox(&rig).len();
+    let pending = outbox(&rig).len();
     let sequence = of(&rig, entered).expect("a step");
-    rig.tell(Input::ReportRefused { sequence });
-    assert_eq!(outbox(&rig).len(), kept - 1);
+    rig.send(Input::ReportRefused { sequence });
+    assert_eq!(outbox(&rig).len(), pending - 1);
     let sequence = of(&rig, answered).expect("an answer");
-    rig.tell(Input::ReportRefused { sequence });
+    rig.send(Input::ReportRefused { sequence });
     assert_eq!(of(&rig, answered), Some(sequence));
     rig.applied.intent = None;
-    rig.tell(Input::Applied(rig.applied.clone()));
-    rig.tell(Input::ReportRefused { sequence });
+    rig.send(Input::AppliedState(rig.applied.clone()));
+    rig.send(Input::ReportRefused { sequence });
     assert_eq!(of(&rig, answered), None);
 }
 
 #[test]
-fn what_an_older_generation_had_to_say_is_dropped_and_a_notice_is_moved_on() {
-    let mut rig = Rig::new();
+fn new_generation_drops_old_reports_but_keeps_notices() {
+    let mut rig = Harness::new();
     rig.contact = false;
     flap(&mut rig, 2_000);
-    let noticed = |kept: &Observation| matches!(kept.report, Report::Noticed(_));
+    let noticed = |pending: &Observation| matches!(pending.report, Report::Noticed(_));
     assert_eq!(outbox(&rig).len(), 2);
-    rig.intend(stage(None));
-    rig.pass(5_000);
+    rig.apply_intent(stage(None));
+    rig.run_for(5_000);
     assert!(outbox(&rig).len() > 2);
-    rig.intend(Goal::Revert);
+    rig.apply_intent(Goal::Revert);
     let newest = rig.applied.generation;
-    assert_eq!(outbox(&rig).iter().filter(|kept| noticed(kept)).count(), 2);
-    assert!(outbox(&rig).iter().all(|kept| kept.generation == newest));
+    assert_eq!(
+        outbox(&rig)
+            .iter()
+            .filter(|pending| noticed(pending))
+            .count(),
+        2
+    );
+    assert!(
+        outbox(&rig)
+            .iter()
+            .all(|pending| pending.generation == newest)
+    );
     rig.contact = true;
-    assert_eq!(rig.finish(), Answer::Reverted);
-    rig.pass(3_000);
+    assert_eq!(rig.finish(), IntentResult::Reverted);
+    rig.run_for(3_000);
     assert!(outbox(&rig).is_empty());
 }
 
 #[test]
-fn a_host_that_is_alone_for_long_keeps_so_many_words_and_no_more() {
-    let mut rig = Rig::new();
+fn outbox_is_bounded_during_isolation() {
+    let mut rig = Harness::new();
     rig.contact = false;
-    rig.pass(1_000);
+    rig.run_for(1_000);
     for _ in 0..31 {
         flap(&mut rig, 2_000);
     }
@@ -115,41 +125,41 @@ fn a_host_that_is_alone_for_long_keeps_so_many_words_and_no_more() {
 }
 
 #[test]
-fn work_in_hand_says_its_steps_and_nothing_else_but_a_download() {
-    let told_of = |held: &'static str, goal: Goal| {
-        let mut rig = Rig::new();
+fn health_notices_are_suppressed_except_during_staging() {
+    let notices_during = |held: &'static str, goal: Goal| {
+        let mut rig = Harness::new();
         rig.hold(held);
-        rig.grants.remove(&PermitKind::Restart);
-        rig.intend(goal);
-        while !rig.acts.contains(&held) {
-            rig.pass(250);
+        rig.allowed_permits.remove(&PermitKind::Restart);
+        rig.apply_intent(goal);
+        while !rig.effects.contains(&held) {
+            rig.run_for(250);
         }
-        let told = rig.reports.len();
+        let reported = rig.reports.len();
         flap(&mut rig, 2_000);
-        let mut told = rig.reports.split_off(told);
-        told.retain(|report| matches!(report, Report::Noticed(_)));
-        told
+        let mut reported = rig.reports.split_off(reported);
+        reported.retain(|report| matches!(report, Report::Noticed(_)));
+        reported
     };
-    assert_eq!(told_of("flush", update()), []);
-    assert_eq!(told_of("remove_prepared", update()), []);
+    assert_eq!(notices_during("flush", update()), []);
+    assert_eq!(notices_during("remove_prepared", update()), []);
     let changed = || Report::Noticed(Notice::Changed);
     let stage = stage(Some("http://origin/db"));
-    assert_eq!(told_of("stage", stage), [changed(), changed()]);
+    assert_eq!(notices_during("stage", stage), [changed(), changed()]);
 }
 
 #[test]
-fn an_answer_said_again_takes_the_place_of_the_one_under_way() {
-    let mut rig = Rig::new();
-    rig.intend(stage(None));
+fn repeated_answer_replaces_pending_one() {
+    let mut rig = Harness::new();
+    rig.apply_intent(stage(None));
     rig.contact = false;
     rig.applied.sequence = 0;
-    rig.pass(2_000);
-    rig.intend(stage(None));
-    rig.pass(2_000);
-    let answers = |rig: &Rig| {
-        let of = |kept: &&Observation| matches!(kept.report, Report::Answered { .. });
+    rig.run_for(2_000);
+    rig.apply_intent(stage(None));
+    rig.run_for(2_000);
+    let answers = |rig: &Harness| {
+        let of = |pending: &&Observation| matches!(pending.report, Report::Answered { .. });
         let answers = outbox(rig).iter().filter(of);
-        answers.map(|kept| kept.sequence).collect::<Vec<_>>()
+        answers.map(|pending| pending.sequence).collect::<Vec<_>>()
     };
     let first = answers(&rig);
     assert_eq!(first.len(), 1);
@@ -159,16 +169,16 @@ fn an_answer_said_again_takes_the_place_of_the_one_under_way() {
 }
 
 #[test]
-fn what_changes_after_a_slot_was_released_is_told_under_the_newest_generation() {
-    let mut rig = Rig::new();
-    rig.intend(update());
+fn change_after_slot_release_uses_newest_generation() {
+    let mut rig = Harness::new();
+    rig.apply_intent(update());
     rig.finish();
     rig.applied.generation = rig.applied.generation.next();
     (rig.applied.intent, rig.applied.answered) = (None, None);
-    rig.pass(1_000);
-    let told = rig.reports.len();
-    rig.sick.insert(new().digest);
-    rig.pass(3_000);
+    rig.run_for(1_000);
+    let reported = rig.reports.len();
+    rig.unhealthy.insert(new().digest);
+    rig.run_for(3_000);
     let changed = Report::Noticed(Notice::Changed);
-    assert_eq!(rig.reports.split_off(told), [changed]);
+    assert_eq!(rig.reports.split_off(reported), [changed]);
 }

@@ -1,31 +1,31 @@
 //! Tests successful updates and rollbacks, and a failure in each step.
 
-use super::rig::{Rig, binary, new, old, rollback, stage, update};
+use super::rig::{Harness, binary, new, old, rollback, stage, update};
 use crate::base::failure::Class;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::{Answer, Notice, Rejoin, Report};
-use crate::host_machine::{Failure, FailureKind, Input, Managed};
+use crate::fleet::observation::{IntentResult, Notice, Rejoin, Report};
+use crate::host_machine::{Failure, FailureKind, Input, ManagerStatus};
 use crate::plans::progress::Step;
 
-fn failed(step: Step, class: Class) -> impl Fn(&Answer) -> bool {
-    move |answer| matches!(answer, Answer::Failed { step: at, class: of, .. } if *at == step && *of == class)
+fn failed(step: Step, class: Class) -> impl Fn(&IntentResult) -> bool {
+    move |answer| matches!(answer, IntentResult::Failed { step: at, class: of, .. } if *at == step && *of == class)
 }
 
 #[test]
-fn an_update_goes_through_every_step_once() {
-    let mut rig = Rig::new();
-    rig.intend(update());
-    while !rig.entered().contains(&Step::Soaking) {
-        rig.pass(250);
+fn update_runs_every_step_once() {
+    let mut rig = Harness::new();
+    rig.apply_intent(update());
+    while !rig.entered_steps().contains(&Step::Soaking) {
+        rig.run_for(250);
     }
     assert!(
         rig.ready && !rig.host.ledger.drained,
         "the node should soak in rotation"
     );
-    let soaks = rig.acts.len();
+    let soaks = rig.effects.len();
     let peers = Rejoin::Peers;
-    assert_eq!(rig.finish(), Answer::Updated { rejoin: peers });
-    assert_eq!(rig.entered(), Step::TAKEN);
+    assert_eq!(rig.finish(), IntentResult::Updated { rejoin: peers });
+    assert_eq!(rig.entered_steps(), Step::GRANTED_STEPS);
     assert_eq!((rig.starts, rig.running), (1, Some(new().digest)));
     assert!(rig.acted());
     assert_eq!(rig.notices(), Vec::<&Notice>::new());
@@ -45,7 +45,7 @@ fn an_update_goes_through_every_step_once() {
     ];
     let until_it_soaks = acts.len() - 1;
     assert_eq!(
-        (rig.acts.as_slice(), soaks),
+        (rig.effects.as_slice(), soaks),
         (acts.as_slice(), until_it_soaks)
     );
     rig.assert_clean();
@@ -54,11 +54,11 @@ fn an_update_goes_through_every_step_once() {
 /// The running binary may be the cause of an outage. The rollback target was chosen before the plan
 /// changed the node.
 #[test]
-fn the_rollback_target_is_kept_and_not_what_runs_by_then() {
-    let mut rig = Rig::new();
+fn backup_saves_rollback_target_not_running_binary() {
+    let mut rig = Harness::new();
     let hotfix = binary("1.0.1").digest;
     (rig.running, rig.installed) = (Some(hotfix), hotfix);
-    rig.intend(update());
+    rig.apply_intent(update());
     rig.finish();
     assert_eq!(rig.backed_up, Some(old().digest));
 }
@@ -66,32 +66,32 @@ fn the_rollback_target_is_kept_and_not_what_runs_by_then() {
 /// The saved copy lets the database start again even if a package upgrade replaces the installed
 /// file.
 #[test]
-fn what_runs_well_is_kept_from_the_first_start_on() {
-    let mut rig = Rig::new();
-    rig.pass(2_000);
-    assert_eq!(rig.copied, [old().digest]);
+fn every_good_binary_is_saved_once() {
+    let mut rig = Harness::new();
+    rig.run_for(2_000);
+    assert_eq!(rig.saved_binaries, [old().digest]);
     rig.crash();
-    rig.pass(2_000);
-    rig.intend(update());
+    rig.run_for(2_000);
+    rig.apply_intent(update());
     rig.finish();
-    rig.pass(2_000);
-    assert_eq!(rig.copied, [old().digest, new().digest]);
+    rig.run_for(2_000);
+    assert_eq!(rig.saved_binaries, [old().digest, new().digest]);
 }
 
 #[test]
-fn a_wait_that_ends_by_time_says_when() {
-    let mut rig = Rig::new();
-    let deadlines = Rig::deadlines();
+fn timed_waits_report_their_wakeup_time() {
+    let mut rig = Harness::new();
+    let deadlines = Harness::deadlines();
     assert_eq!(
-        rig.host.due_ms(rig.now.ms),
+        rig.host.next_wakeup_ms(rig.now.ms),
         None,
         "an idle host has no timer"
     );
-    rig.intend(update());
+    rig.apply_intent(update());
     let mut waits = Vec::new();
     while rig.applied.answered.is_none() {
         let (step, now_ms) = (rig.host.ledger.step(), rig.now.ms);
-        if let Some(due_ms) = rig.host.due_ms(now_ms) {
+        if let Some(due_ms) = rig.host.next_wakeup_ms(now_ms) {
             assert!(due_ms > now_ms, "a timer must be in the future");
             let wait = (step, due_ms - now_ms);
             if waits.last().is_none_or(|(last, _)| *last != step) {
@@ -99,14 +99,18 @@ fn a_wait_that_ends_by_time_says_when() {
             }
             // The work continues exactly at the due time, and not before.
             rig.now.ms = due_ms - 1;
-            rig.tell(Input::Tick);
-            assert_eq!(rig.host.due_ms(due_ms - 1), Some(due_ms), "{step:?}");
+            rig.send(Input::Tick);
+            assert_eq!(
+                rig.host.next_wakeup_ms(due_ms - 1),
+                Some(due_ms),
+                "{step:?}"
+            );
             rig.now.ms = due_ms;
-            let still = (step, rig.acts.len());
-            rig.tell(Input::HealthProbe(rig.probe()));
-            assert_ne!((rig.host.ledger.step(), rig.acts.len()), still);
+            let still = (step, rig.effects.len());
+            rig.send(Input::HealthProbe(rig.probe()));
+            assert_ne!((rig.host.ledger.step(), rig.effects.len()), still);
         }
-        rig.pass(250);
+        rig.run_for(250);
     }
     let waited = |step| {
         waits
@@ -120,71 +124,71 @@ fn a_wait_that_ends_by_time_says_when() {
 }
 
 #[test]
-fn a_node_on_trial_is_looked_at_as_its_plan_says() {
-    let mut rig = Rig::new();
-    rig.intend(update());
-    let deadlines = Rig::deadlines();
+fn verification_uses_plan_probe_interval() {
+    let mut rig = Harness::new();
+    rig.apply_intent(update());
+    let deadlines = Harness::deadlines();
     let trial = (deadlines.health_interval, deadlines.health_timeout);
     let mut paces = Vec::new();
     while rig.applied.answered.is_none() {
-        let proving = rig.host.ledger.step() >= Some(Step::Verifying);
-        paces.push((proving, rig.host.probe_pace()));
-        rig.pass(250);
+        let verifying = rig.host.ledger.step() >= Some(Step::Verifying);
+        paces.push((verifying, rig.host.probe_timing()));
+        rig.run_for(250);
     }
-    let (on_trial, before): (Vec<_>, Vec<_>) = paces.iter().partition(|(proving, _)| *proving);
+    let (on_trial, before): (Vec<_>, Vec<_>) = paces.iter().partition(|(verifying, _)| *verifying);
     assert!(!before.is_empty() && before.iter().all(|(_, (every, _))| *every != trial.0));
     assert!(!on_trial.is_empty() && on_trial.iter().all(|(_, pace)| *pace == trial));
 }
 
 #[test]
-fn staging_reports_what_the_node_goes_back_to() {
-    let mut rig = Rig::new();
-    rig.intend(stage(Some("http://origin/db")));
-    assert_eq!(rig.finish(), Answer::Staged);
+fn staging_reports_rollback_target() {
+    let mut rig = Harness::new();
+    rig.apply_intent(stage(Some("http://origin/db")));
+    assert_eq!(rig.finish(), IntentResult::Staged);
     let rollback_target = old();
     assert!(rig.reports.contains(&Report::Preflight { rollback_target }));
-    assert_eq!(rig.acts, ["stage"]);
+    assert_eq!(rig.effects, ["stage"]);
     rig.assert_clean();
 }
 
 #[test]
-fn a_node_that_runs_the_target_needs_nothing() {
-    let mut rig = Rig::new();
+fn staging_skips_node_already_on_target() {
+    let mut rig = Harness::new();
     (rig.running, rig.installed) = (Some(new().digest), new().digest);
     rig.crash();
-    rig.intend(stage(None));
-    assert_eq!(rig.finish(), Answer::AlreadyThere);
-    assert_eq!(rig.acts, Vec::<&str>::new());
+    rig.apply_intent(stage(None));
+    assert_eq!(rig.finish(), IntentResult::AlreadyThere);
+    assert_eq!(rig.effects, Vec::<&str>::new());
 }
 
 #[test]
-fn staging_is_tried_again_but_not_for_ever_and_not_for_what_lasts() {
+fn staging_retries_only_transient_errors() {
     let cases = [
-        (FailureKind::Passing, 6, Class::StagingFailed, 6),
-        (FailureKind::Lasting, 1, Class::StagingFailed, 1),
+        (FailureKind::Transient, 6, Class::StagingFailed, 6),
+        (FailureKind::Permanent, 1, Class::StagingFailed, 1),
         (FailureKind::DiskFull, 1, Class::DiskFull, 1),
     ];
     for (kind, times, class, tries) in cases {
-        let mut rig = Rig::new();
+        let mut rig = Harness::new();
         rig.failures = vec![("stage", Failure::new(kind, "no")); times];
-        rig.intend(stage(Some("http://origin/db")));
+        rig.apply_intent(stage(Some("http://origin/db")));
         let answer = rig.finish();
         assert!(failed(Step::Staging, class)(&answer), "{answer:?}");
-        assert_eq!(rig.acts.len(), tries, "{kind:?}");
+        assert_eq!(rig.effects.len(), tries, "{kind:?}");
         assert!(!rig.acted());
     }
-    let mut rig = Rig::new();
-    rig.failures = vec![("stage", Failure::new(FailureKind::Passing, "no")); 5];
-    rig.intend(stage(Some("http://origin/db")));
-    assert_eq!(rig.finish(), Answer::Staged);
+    let mut rig = Harness::new();
+    rig.failures = vec![("stage", Failure::new(FailureKind::Transient, "no")); 5];
+    rig.apply_intent(stage(Some("http://origin/db")));
+    assert_eq!(rig.finish(), IntentResult::Staged);
 }
 
 #[test]
 fn drift_is_refused_at_staging() {
-    let mut rig = Rig::new();
+    let mut rig = Harness::new();
     rig.installed = new().digest;
-    rig.pass(500);
-    rig.intend(stage(None));
+    rig.run_for(500);
+    rig.apply_intent(stage(None));
     let answer = rig.finish();
     assert!(
         failed(Step::Staging, Class::StagingFailed)(&answer),
@@ -195,11 +199,11 @@ fn drift_is_refused_at_staging() {
         1,
         "the drift should be reported as an external change"
     );
-    assert_eq!(rig.acts, Vec::<&str>::new());
+    assert_eq!(rig.effects, Vec::<&str>::new());
 }
 
 #[test]
-fn a_step_that_fails_before_the_boundary_puts_the_node_back() {
+fn failure_before_commit_point_reverts_node() {
     let cases = [
         ("drain", Step::Draining, Class::DrainFailed),
         ("wait_drained", Step::Draining, Class::DrainFailed),
@@ -208,9 +212,9 @@ fn a_step_that_fails_before_the_boundary_puts_the_node_back() {
         ("prepare", Step::BackingUp, Class::ApplyFailed),
     ];
     for (act, step, class) in cases {
-        let mut rig = Rig::new();
-        rig.failures = vec![(act, Failure::new(FailureKind::Passing, "no"))];
-        rig.intend(update());
+        let mut rig = Harness::new();
+        rig.failures = vec![(act, Failure::new(FailureKind::Transient, "no"))];
+        rig.apply_intent(update());
         let answer = rig.finish();
         assert!(failed(step, class)(&answer), "{act}: {answer:?}");
         assert!(!rig.acted(), "{act}");
@@ -220,7 +224,7 @@ fn a_step_that_fails_before_the_boundary_puts_the_node_back() {
 }
 
 #[test]
-fn a_step_that_fails_past_the_boundary_leaves_things_for_a_rollback() {
+fn failure_after_commit_point_waits_for_rollback() {
     let cases = [
         ("swap", 1, Step::Swapping, Class::ApplyFailed),
         ("stop", 1, Step::Restarting, Class::LauncherActivationFailed),
@@ -232,16 +236,16 @@ fn a_step_that_fails_past_the_boundary_leaves_things_for_a_rollback() {
         ),
     ];
     for (act, times, step, class) in cases {
-        let mut rig = Rig::new();
-        rig.failures = vec![(act, Failure::new(FailureKind::Passing, "no")); times];
-        rig.intend(update());
+        let mut rig = Harness::new();
+        rig.failures = vec![(act, Failure::new(FailureKind::Transient, "no")); times];
+        rig.apply_intent(update());
         let answer = rig.finish();
         assert!(failed(step, class)(&answer), "{act}: {answer:?}");
         assert!(rig.acted(), "{act}");
-        rig.intend(rollback(rig.running.is_none()));
+        rig.apply_intent(rollback(rig.running.is_none()));
         assert_eq!(
             rig.finish(),
-            Answer::RolledBack {
+            IntentResult::RolledBack {
                 rejoin: Rejoin::Own
             },
             "{act}"
@@ -252,44 +256,44 @@ fn a_step_that_fails_past_the_boundary_leaves_things_for_a_rollback() {
 }
 
 #[test]
-fn a_start_is_tried_once_more() {
-    let mut rig = Rig::new();
-    rig.failures = vec![("start", Failure::new(FailureKind::Passing, "no"))];
-    rig.intend(update());
-    assert!(matches!(rig.finish(), Answer::Updated { .. }));
+fn failed_start_is_retried() {
+    let mut rig = Harness::new();
+    rig.failures = vec![("start", Failure::new(FailureKind::Transient, "no"))];
+    rig.apply_intent(update());
+    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
 }
 
 #[test]
-fn a_drain_that_takes_too_long_is_only_as_bad_as_the_strategy_says() {
-    let mut rig = Rig::new();
+fn drain_timeout_is_tolerated_by_default() {
+    let mut rig = Harness::new();
     rig.failures = vec![("wait_drained", Failure::new(FailureKind::TimedOut, "no"))];
-    rig.intend(update());
-    assert!(matches!(rig.finish(), Answer::Updated { .. }));
+    rig.apply_intent(update());
+    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
 }
 
 #[test]
-fn a_sick_binary_fails_the_health_gate_and_goes_back() {
-    let mut rig = Rig::new();
-    rig.sick.insert(new().digest);
-    rig.intend(update());
+fn unhealthy_binary_fails_verification_and_rolls_back() {
+    let mut rig = Harness::new();
+    rig.unhealthy.insert(new().digest);
+    rig.apply_intent(update());
     let answer = rig.finish();
     assert!(
         failed(Step::Verifying, Class::HealthGateFailed)(&answer),
         "{answer:?}"
     );
     assert!(!rig.ready, "an unhealthy node must stay out of rotation");
-    rig.intend(rollback(true));
-    assert!(matches!(rig.finish(), Answer::RolledBack { .. }));
+    rig.apply_intent(rollback(true));
+    assert!(matches!(rig.finish(), IntentResult::RolledBack { .. }));
     assert_eq!((rig.starts, rig.running), (2, Some(old().digest)));
     rig.assert_clean();
 }
 
 #[test]
-fn health_without_the_expected_version_is_no_health() {
-    let mut rig = Rig::new();
+fn unexpected_version_fails_verification() {
+    let mut rig = Harness::new();
     let mut target = new();
     target.version = "1.2.0".to_owned();
-    rig.intend(Goal::Update {
+    rig.apply_intent(Goal::Update {
         target,
         rollback_target: old(),
         back_up_data: false,
@@ -304,13 +308,13 @@ fn health_without_the_expected_version_is_no_health() {
 }
 
 #[test]
-fn version_with_v_or_build_metadata_is_the_expected_one() {
+fn version_match_ignores_prefix_and_build_metadata() {
     for written in ["v1.1.0", "1.1.0+build5"] {
-        let mut rig = Rig::new();
+        let mut rig = Harness::new();
         let mut target = new();
         assert_eq!(target.version, "1.1.0");
         target.version = written.to_owned();
-        rig.intend(Goal::Update {
+        rig.apply_intent(Goal::Update {
             target,
             rollback_target: old(),
             back_up_data: false,
@@ -319,17 +323,17 @@ fn version_with_v_or_build_metadata_is_the_expected_one() {
         });
         let answer = rig.finish();
         assert!(
-            matches!(answer, Answer::Updated { .. }),
+            matches!(answer, IntentResult::Updated { .. }),
             "{written}: {answer:?}"
         );
     }
 }
 
 #[test]
-fn without_a_peer_that_sees_it_again_the_node_does_not_rejoin() {
-    let mut rig = Rig::new();
-    rig.unseen = true;
-    rig.intend(update());
+fn rejoin_fails_if_no_peer_sees_node() {
+    let mut rig = Harness::new();
+    rig.unseen_by_peers = true;
+    rig.apply_intent(update());
     let answer = rig.finish();
     assert!(
         failed(Step::Rejoining, Class::RejoinFailed)(&answer),
@@ -339,27 +343,27 @@ fn without_a_peer_that_sees_it_again_the_node_does_not_rejoin() {
 }
 
 #[test]
-fn with_no_other_healthy_node_its_own_health_is_the_evidence() {
-    let mut rig = Rig::new();
+fn rejoin_uses_own_health_without_healthy_peers() {
+    let mut rig = Harness::new();
     rig.peers.clear();
-    rig.intend(update());
+    rig.apply_intent(update());
     let rejoin = Rejoin::Own;
-    assert_eq!(rig.finish(), Answer::Updated { rejoin });
+    assert_eq!(rig.finish(), IntentResult::Updated { rejoin });
 }
 
 #[test]
-fn a_blip_while_soaking_restarts_the_timer_and_a_longer_one_fails() {
-    for (sick_ms, fails) in [(1_000, false), (5_000, true)] {
-        let mut rig = Rig::new();
-        rig.intend(update());
-        while !rig.entered().contains(&Step::Soaking) {
-            rig.pass(250);
+fn brief_outage_restarts_soak_and_long_outage_fails() {
+    for (unhealthy_ms, fails) in [(1_000, false), (5_000, true)] {
+        let mut rig = Harness::new();
+        rig.apply_intent(update());
+        while !rig.entered_steps().contains(&Step::Soaking) {
+            rig.run_for(250);
         }
-        rig.pass(1_000);
-        rig.sick.insert(new().digest);
-        rig.pass(sick_ms);
-        rig.sick.clear();
-        rig.pass(1_500);
+        rig.run_for(1_000);
+        rig.unhealthy.insert(new().digest);
+        rig.run_for(unhealthy_ms);
+        rig.unhealthy.clear();
+        rig.run_for(1_500);
         assert_eq!(rig.applied.answered.is_some(), fails, "the timer restarted");
         let answer = rig.finish();
         assert_eq!(
@@ -371,16 +375,16 @@ fn a_blip_while_soaking_restarts_the_timer_and_a_longer_one_fails() {
 }
 
 #[test]
-fn an_answer_is_said_again_when_the_database_changes_after_it() {
-    let mut rig = Rig::new();
-    rig.intend(update());
+fn answer_is_repeated_when_database_changes() {
+    let mut rig = Harness::new();
+    rig.apply_intent(update());
     rig.finish();
-    let said = rig.reports.len();
-    rig.sick.insert(new().digest);
-    rig.pass(3_000);
-    rig.sick.clear();
-    rig.pass(3_000);
-    let again = rig.reports.get(said..).unwrap_or_default();
+    let expected = rig.reports.len();
+    rig.unhealthy.insert(new().digest);
+    rig.run_for(3_000);
+    rig.unhealthy.clear();
+    rig.run_for(3_000);
+    let again = rig.reports.get(expected..).unwrap_or_default();
     assert_eq!(again.len(), 2, "{again:?}");
     assert!(
         again
@@ -392,100 +396,106 @@ fn an_answer_is_said_again_when_the_database_changes_after_it() {
 /// Otherwise the plan would find the problem only after the drain, or start a database that an
 /// operator stopped.
 #[test]
-fn what_its_manager_speaks_against_is_refused_before_the_node_is_touched() {
-    let held = Managed {
+fn process_manager_problems_fail_staging() {
+    let held = ManagerStatus {
         is_held: true,
-        ..Managed::default()
+        ..ManagerStatus::default()
     };
-    let masked = Managed {
+    let masked = ManagerStatus {
         drift: Some("it is masked".to_owned()),
-        ..Managed::default()
+        ..ManagerStatus::default()
     };
-    for (managed, running, said) in [
+    for (managed, running, expected) in [
         (held, None, "the database was stopped through"),
         (masked, Some(old().digest), "it is masked"),
     ] {
-        let mut rig = Rig::new();
+        let mut rig = Harness::new();
         (rig.managed, rig.running) = (managed, running);
-        rig.pass(1_000);
-        rig.intend(stage(Some("https://origin/new")));
+        rig.run_for(1_000);
+        rig.apply_intent(stage(Some("https://origin/new")));
         let answer = rig.finish();
         assert!(
-            matches!(&answer, Answer::Failed { detail, .. } if detail.contains(said)),
+            matches!(&answer, IntentResult::Failed { detail, .. } if detail.contains(expected)),
             "{answer:?}"
         );
-        assert_eq!(rig.acts, Vec::<&str>::new());
+        assert_eq!(rig.effects, Vec::<&str>::new());
     }
 }
 
 /// A binary that an earlier plan staged must not be pruned while its node waits to be updated.
 #[test]
-fn what_was_staged_stays_until_its_turn() {
-    let mut rig = Rig::new();
-    rig.intend(stage(None));
-    assert_eq!(rig.finish(), Answer::Staged);
-    assert!(rig.host.ledger.needed().contains(&new().digest));
-    assert!(rig.host.ledger.needed().contains(&old().digest));
+fn staged_binary_is_not_pruned() {
+    let mut rig = Harness::new();
+    rig.apply_intent(stage(None));
+    assert_eq!(rig.finish(), IntentResult::Staged);
+    assert!(rig.host.ledger.needed_binaries().contains(&new().digest));
+    assert!(rig.host.ledger.needed_binaries().contains(&old().digest));
 }
 
 #[test]
-fn what_served_is_good_and_what_is_on_trial_may_be_started_but_is_not_good_yet() {
-    let good = |rig: &Rig| rig.host.ledger.good.clone();
-    let startable = |rig: &Rig| rig.host.ledger.startable();
-    let mut rig = Rig::new();
+fn unverified_binary_is_startable_but_not_good() {
+    let good = |rig: &Harness| rig.host.ledger.good.clone();
+    let startable = |rig: &Harness| rig.host.ledger.startable_binaries();
+    let mut rig = Harness::new();
     assert_eq!(good(&rig), Some(old()));
     assert_eq!(startable(&rig), [old().digest]);
-    rig.intend(update());
-    while !rig.entered().contains(&Step::Soaking) {
-        rig.pass(250);
+    rig.apply_intent(update());
+    while !rig.entered_steps().contains(&Step::Soaking) {
+        rig.run_for(250);
     }
     assert_eq!(good(&rig), Some(old()));
     assert_eq!(startable(&rig), [old().digest, new().digest]);
-    assert!(matches!(rig.finish(), Answer::Updated { .. }));
-    rig.pass(1_000);
+    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+    rig.run_for(1_000);
     assert_eq!(good(&rig), Some(new()));
     // The new binary fails verification and becomes healthy a moment later.
-    let mut rig = Rig::new();
-    rig.sick.insert(new().digest);
-    rig.intend(update());
-    assert!(matches!(rig.finish(), Answer::Failed { .. }));
-    rig.sick.clear();
-    rig.pass(5_000);
+    let mut rig = Harness::new();
+    rig.unhealthy.insert(new().digest);
+    rig.apply_intent(update());
+    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
+    rig.unhealthy.clear();
+    rig.run_for(5_000);
     assert_eq!(good(&rig), Some(old()));
     // The update fails before the swap, and the new binary is then installed externally.
-    let mut rig = Rig::new();
-    rig.failures = vec![("drain", Failure::new(FailureKind::Lasting, "no"))];
-    rig.intend(update());
-    assert!(matches!(rig.finish(), Answer::Failed { .. }));
+    let mut rig = Harness::new();
+    rig.failures = vec![("drain", Failure::new(FailureKind::Permanent, "no"))];
+    rig.apply_intent(update());
+    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
     (rig.running, rig.installed) = (Some(new().digest), new().digest);
-    rig.pass(1_000);
+    rig.run_for(1_000);
     assert_eq!(good(&rig), Some(new()));
 }
 
 #[test]
-fn what_a_sick_or_rolled_back_database_does_not_obey_is_not_waited_for() {
+fn drain_failures_are_ignored_if_unhealthy_or_rolling_back() {
     let refuses = |act: &'static str| {
-        let mut rig = Rig::new();
-        rig.failures = vec![(act, Failure::new(FailureKind::Lasting, "no"))];
+        let mut rig = Harness::new();
+        rig.failures = vec![(act, Failure::new(FailureKind::Permanent, "no"))];
         rig
     };
     for act in ["drain", "flush"] {
-        let mut sick = refuses(act);
-        sick.sick.insert(old().digest);
-        sick.intend(update());
-        assert!(matches!(sick.finish(), Answer::Updated { .. }), "{act}");
+        let mut unhealthy = refuses(act);
+        unhealthy.unhealthy.insert(old().digest);
+        unhealthy.apply_intent(update());
+        assert!(
+            matches!(unhealthy.finish(), IntentResult::Updated { .. }),
+            "{act}"
+        );
         let mut back = refuses(act);
         (back.running, back.installed) = (Some(new().digest), new().digest);
-        back.intend(rollback(false));
-        assert!(matches!(back.finish(), Answer::RolledBack { .. }), "{act}");
+        back.apply_intent(rollback(false));
+        assert!(
+            matches!(back.finish(), IntentResult::RolledBack { .. }),
+            "{act}"
+        );
     }
     // There is nothing to stop.
     let mut down = refuses("stop");
     down.running = None;
-    down.intend(update());
-    assert!(matches!(down.finish(), Answer::Updated { .. }));
+    down.apply_intent(update());
+    assert!(matches!(down.finish(), IntentResult::Updated { .. }));
     let mut up = refuses("stop");
-    up.intend(update());
+    up.apply_intent(update());
     let class = Class::LauncherActivationFailed;
     assert!(failed(Step::Restarting, class)(&up.finish()));
 }

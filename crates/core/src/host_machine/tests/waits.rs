@@ -1,38 +1,42 @@
 //! Tests timeouts and retry delays: exactly when each wait ends, and the reason that it reports.
 
-use super::rig::{Rig, new, rollback, stage, update};
+use super::rig::{Harness, new, rollback, stage, update};
 use crate::base::limits::PERMIT_WAIT;
 use crate::fleet::intent::PermitKind;
-use crate::fleet::observation::Answer;
+use crate::fleet::observation::IntentResult;
 use crate::host_machine::{Failure, FailureKind, Input, advance};
 use crate::plans::progress::Step;
 
 #[test]
-fn a_try_that_waits_is_made_when_its_time_comes_and_not_before() {
-    let mut rig = Rig::new();
-    rig.failures = vec![("stage", Failure::new(FailureKind::Passing, "no"))];
-    rig.intend(stage(Some("http://origin/db")));
-    assert_eq!(rig.acts, ["stage"]);
+fn retry_runs_exactly_when_due() {
+    let mut rig = Harness::new();
+    rig.failures = vec![("stage", Failure::new(FailureKind::Transient, "no"))];
+    rig.apply_intent(stage(Some("http://origin/db")));
+    assert_eq!(rig.effects, ["stage"]);
     let retry_at_ms = rig.host.memory.retry_at_ms;
     rig.now.ms = retry_at_ms - 1;
-    assert_eq!(rig.host.due_ms(rig.now.ms), Some(retry_at_ms));
-    rig.tell(Input::Tick);
-    assert_eq!(rig.acts.len(), 1);
+    assert_eq!(rig.host.next_wakeup_ms(rig.now.ms), Some(retry_at_ms));
+    rig.send(Input::Tick);
+    assert_eq!(rig.effects.len(), 1);
     rig.now.ms = retry_at_ms;
-    assert_eq!(rig.host.due_ms(rig.now.ms), None, "the retry is due");
-    rig.tell(Input::Tick);
-    assert_eq!(rig.acts.len(), 2);
+    assert_eq!(
+        rig.host.next_wakeup_ms(rig.now.ms),
+        None,
+        "the retry is due"
+    );
+    rig.send(Input::Tick);
+    assert_eq!(rig.effects.len(), 2);
 }
 
 #[test]
-fn staging_waits_half_a_minute_for_the_digest_of_what_is_installed() {
+fn staging_waits_30s_for_installed_digest() {
     for (waited_ms, ends) in [(29_999, false), (30_000, true)] {
-        let mut rig = Rig::new();
+        let mut rig = Harness::new();
         let mut probe = rig.probe();
         probe.database.installed = None;
         rig.host.memory.probe = Some(probe);
-        rig.give(stage(None));
-        advance(&mut rig.host, Input::Applied(rig.applied), rig.now);
+        rig.commit_intent(stage(None));
+        advance(&mut rig.host, Input::AppliedState(rig.applied), rig.now);
         assert_eq!(rig.host.ledger.step(), Some(Step::Staging));
         rig.now.ms += waited_ms;
         advance(&mut rig.host, Input::Tick, rig.now);
@@ -42,15 +46,15 @@ fn staging_waits_half_a_minute_for_the_digest_of_what_is_installed() {
 }
 
 #[test]
-fn a_begin_that_runs_out_says_what_that_begin_was_refused_for() {
-    let expired = |refused: PermitKind, unheard: PermitKind| {
-        let mut rig = Rig::new();
-        rig.grants.remove(&refused);
-        rig.intend(update());
-        rig.pass(3_000);
-        rig.grants.insert(refused);
-        rig.unanswered = Some(unheard);
-        let Answer::Returned { reason } = rig.finish() else {
+fn permit_timeout_reports_its_own_rejection_reason() {
+    let expired = |refused: PermitKind, unanswered: PermitKind| {
+        let mut rig = Harness::new();
+        rig.allowed_permits.remove(&refused);
+        rig.apply_intent(update());
+        rig.run_for(3_000);
+        rig.allowed_permits.insert(refused);
+        rig.unanswered = Some(unanswered);
+        let IntentResult::Returned { reason } = rig.finish() else {
             panic!("expected a `Returned` answer");
         };
         reason
@@ -59,52 +63,52 @@ fn a_begin_that_runs_out_says_what_that_begin_was_refused_for() {
         expired(PermitKind::Drain, PermitKind::Drain),
         "gates are shut"
     );
-    let unheard = expired(PermitKind::Drain, PermitKind::Restart);
-    assert!(unheard.contains("no reason was given"), "{unheard}");
+    let unanswered = expired(PermitKind::Drain, PermitKind::Restart);
+    assert!(unanswered.contains("no reason was given"), "{unanswered}");
 }
 
 #[test]
-fn a_rollback_whose_plan_ended_leaves_a_database_that_runs_and_brings_back_one_that_does_not() {
+fn rollback_of_ended_plan_runs_only_if_down() {
     for down in [false, true] {
-        let mut rig = Rig::new();
+        let mut rig = Harness::new();
         (rig.running, rig.installed) = (Some(new().digest), new().digest);
         rig.crash();
-        rig.pass(1_000);
+        rig.run_for(1_000);
         rig.running = rig.running.filter(|_| !down);
         rig.applied.live = false;
-        rig.intend(rollback(down));
-        rig.pass(PERMIT_WAIT.0 + 5_000);
-        assert_eq!(rig.asked.is_empty(), !down);
+        rig.apply_intent(rollback(down));
+        rig.run_for(PERMIT_WAIT.0 + 5_000);
+        assert_eq!(rig.permit_requests.is_empty(), !down);
         let answered = rig.applied.answered.map(|answered| answered.answer);
-        let back = matches!(answered, Some(Answer::RolledBack { .. }));
-        assert_eq!((back, rig.acts.is_empty()), (down, !down));
+        let back = matches!(answered, Some(IntentResult::RolledBack { .. }));
+        assert_eq!((back, rig.effects.is_empty()), (down, !down));
     }
 }
 
 #[test]
-fn a_released_slot_leaves_a_node_that_had_failed_as_it_is() {
-    let mut rig = Rig::new();
-    rig.sick.insert(new().digest);
-    rig.intend(update());
-    assert!(matches!(rig.finish(), Answer::Failed { .. }));
-    let acts = rig.acts.len();
+fn released_slot_leaves_failed_node_unchanged() {
+    let mut rig = Harness::new();
+    rig.unhealthy.insert(new().digest);
+    rig.apply_intent(update());
+    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
+    let acts = rig.effects.len();
     rig.applied.generation = rig.applied.generation.next();
     (rig.applied.intent, rig.applied.answered) = (None, None);
-    rig.pass(5_000);
+    rig.run_for(5_000);
     assert_eq!(rig.host.ledger.newest, rig.applied.generation);
-    assert_eq!((rig.acts.len(), rig.ready), (acts, false));
+    assert_eq!((rig.effects.len(), rig.ready), (acts, false));
 }
 
 #[test]
-fn staging_waits_twice_as_long_after_each_try_and_up_to_a_quarter_more() {
-    let mut rig = Rig::new();
-    let passing = || Failure::new(FailureKind::Passing, "no");
+fn staging_backoff_doubles_with_jitter() {
+    let mut rig = Harness::new();
+    let passing = || Failure::new(FailureKind::Transient, "no");
     rig.failures = (0..4).map(|_| ("stage", passing())).collect();
-    rig.intend(stage(Some("http://origin/db")));
+    rig.apply_intent(stage(Some("http://origin/db")));
     let mut waits = Vec::new();
     while rig.applied.answered.is_none() {
         let before = rig.host.memory.retry_at_ms;
-        rig.pass(250);
+        rig.run_for(250);
         let at = rig.host.memory.retry_at_ms;
         if at != before && at > rig.now.ms {
             waits.push(at - rig.now.ms);

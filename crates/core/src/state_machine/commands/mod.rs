@@ -55,12 +55,12 @@ pub trait Apply {
     }
 
     /// Returns which party may propose this command.
-    fn who(&self) -> Who<'_>;
+    fn proposer(&self) -> Proposer<'_>;
 
     /// Returns whether a follower may forward this command to the leader. Commands that the
     /// leader's daemon must check first, or act on afterwards, are proposed only by that daemon.
-    fn is_carried(&self) -> bool {
-        !matches!(self.who(), Who::Leader)
+    fn is_forwardable(&self) -> bool {
+        !matches!(self.proposer(), Proposer::Leader)
     }
 
     fn class(&self) -> Class {
@@ -74,7 +74,7 @@ pub trait Apply {
 
 /// The party that may propose a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Who<'a> {
+pub enum Proposer<'a> {
     /// An API client, whose role was checked by the member that accepted the request, or a member
     /// acting on its own behalf.
     Client,
@@ -96,13 +96,14 @@ pub enum Class {
     EmergencyStop,
 }
 
+/// Declares `Command`. A variant is stored in the Raft log under its type's name, or under the name after `as`.
 macro_rules! commands {
-    ($($file:ident :: $name:ident,)*) => {
+    ($($file:ident :: $name:ident $(as $stored:literal)?,)*) => {
         $(pub use self::$file::$name;)*
 
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         pub enum Command {
-            $($name($name),)*
+            $($(#[serde(rename = $stored)])? $name($name),)*
         }
 
         $(impl From<$name> for Command {
@@ -157,45 +158,45 @@ commands! {
     close_membership::CloseMembership,
     raise_version::RaiseVersion,
     change_settings::ChangeSettings,
-    replace_authority::ReplaceAuthority,
-    advance_authority::AdvanceAuthority,
+    replace_authority::StartCaRotation as "ReplaceAuthority",
+    advance_authority::AdvanceCaRotation as "AdvanceAuthority",
     trust_repository::TrustRepository,
-    keep_metadata::KeepMetadata,
-    keep_upload::KeepUpload,
+    keep_metadata::UpdateMetadata as "KeepMetadata",
+    keep_upload::RecordUpload as "KeepUpload",
     quarantine_release::QuarantineRelease,
     lift_quarantine::LiftQuarantine,
     schedule_rolls::ScheduleRolls,
     invalidate_cache::InvalidateCache,
     propose_snapshot::ProposeSnapshot,
     approve_snapshot::ApproveSnapshot,
-    note_backup::NoteBackup,
+    note_backup::RecordBackup as "NoteBackup",
     abort_snapshot::AbortSnapshot,
     prune_journal::PruneJournal,
-    restore_records::RestoreRecords,
+    restore_records::RestoreState as "RestoreRecords",
     replace_admin::ReplaceAdmin,
     advance_epoch::AdvanceEpoch,
     hold_rolls::HoldRolls,
     release_hold::ReleaseHold,
-    keep_scope::KeepScope,
+    keep_scope::PutScope as "KeepScope",
     drop_scope::DropScope,
     roll_newest::RollNewest,
-    leave_revoked::LeaveRevoked,
-    keep_notified::KeepNotified,
+    leave_revoked::RollBackRevoked as "LeaveRevoked",
+    keep_notified::RecordNotified as "KeepNotified",
     form_cluster::FormCluster,
     join_cluster::JoinCluster,
     recover_cluster::RecoverCluster,
-    move_node::MoveNode,
+    move_node::UpdateAddresses as "MoveNode",
     observe::Observe,
     accept_permit::AcceptPermit,
     open_term::OpenTerm,
     tick::Tick,
     grant::Grant,
     revert_node::RevertNode,
-    fail_handoff::FailHandoff,
+    fail_handoff::RecordHandoffFailure as "FailHandoff",
     fail_node::FailNode,
-    give_up_node::GiveUpNode,
-    note_cut_off::NoteCutOff,
-    lose_quorum::LoseQuorum,
+    give_up_node::HandleUnreachable as "GiveUpNode",
+    note_cut_off::RecordUnreachable as "NoteCutOff",
+    lose_quorum::RecordQuorumLoss as "LoseQuorum",
 }
 
 impl Apply for Command {
@@ -203,12 +204,12 @@ impl Apply for Command {
         self.inner().since()
     }
 
-    fn who(&self) -> Who<'_> {
-        self.inner().who()
+    fn proposer(&self) -> Proposer<'_> {
+        self.inner().proposer()
     }
 
-    fn is_carried(&self) -> bool {
-        self.inner().is_carried()
+    fn is_forwardable(&self) -> bool {
+        self.inner().is_forwardable()
     }
 
     fn class(&self) -> Class {
@@ -216,19 +217,23 @@ impl Apply for Command {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        proposed_by(state, context, self.who())?;
+        check_proposer(state, context, self.proposer())?;
         self.inner().apply(state, context)
     }
 }
 
 /// Rejects the command unless the entry's actor is a party that may propose it.
-fn proposed_by(state: &State, context: &Context<'_>, who: Who<'_>) -> Result<(), Refusal> {
+fn check_proposer(
+    state: &State,
+    context: &Context<'_>,
+    proposer: Proposer<'_>,
+) -> Result<(), Refusal> {
     let is_member = |member| *context.actor == Principal::Member { member };
-    match who {
-        Who::Client => Ok(()),
-        Who::Host(name) if is_member(state.node(name)?.member) => Ok(()),
-        Who::Host(name) => Err(Refusal::ForeignReport { node: name.clone() }),
-        Who::Leader if is_member(context.position.leader) => Ok(()),
-        Who::Leader => Err(Refusal::NotTheLeader),
+    match proposer {
+        Proposer::Client => Ok(()),
+        Proposer::Host(name) if is_member(state.node(name)?.member) => Ok(()),
+        Proposer::Host(name) => Err(Refusal::ForeignReport { node: name.clone() }),
+        Proposer::Leader if is_member(context.position.leader) => Ok(()),
+        Proposer::Leader => Err(Refusal::NotTheLeader),
     }
 }

@@ -6,26 +6,26 @@
 
 mod ending;
 
-pub use ending::needs_back;
-use ending::{end, in_hand};
+pub use ending::needs_rollback;
+use ending::{end_if_finished, node_in_progress};
 
 use super::apply::Context;
 use super::commands::access::replace_admin;
-use super::edges::{fail, move_node, move_plan, turn_by_itself};
+use super::edges::{begin_automatic_rollback, mark_failed, transition_node, transition_plan};
 use super::refusal::Refusal;
 use super::state::State;
 use super::{data_checks, preconditions, preference, quarantine, snapshots};
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
-use crate::base::text::few;
+use crate::base::text::format_names;
 use crate::fleet::node::Node;
-use crate::plans::plan::{Canary, Plan, Scope, Status, Turn};
+use crate::plans::plan::{Canary, Plan, RollbackCause, Scope, Status};
 use crate::plans::progress::{self, Progress};
 use crate::plans::strategy::OnNodeFailure;
 
 /// One rule. It receives a copy of the plan that includes the changes of the earlier rules.
-type Step<'a> = &'a dyn Fn(&mut State, &mut Context<'_>, &Plan) -> Result<(), Refusal>;
+type Rule<'a> = &'a dyn Fn(&mut State, &mut Context<'_>, &Plan) -> Result<(), Refusal>;
 
 /// Settles administrator replacements, active plans and state snapshots.
 ///
@@ -40,35 +40,35 @@ pub fn settle(state: &mut State, context: &mut Context<'_>, host: Option<&NodeNa
 }
 
 fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: Option<&NodeName>) {
-    let steps: [Step<'_>; _] = [
-        &leave_quarantined,
-        &leave_old_epoch,
-        &|state, context, plan| strayed(state, context, plan, host),
-        &|state, context, plan| react(state, context, plan, host),
-        &leave_no_half,
-        &count_retried_in,
-        &put_untouched_back,
-        &wait_after_canary,
+    let rules: [Rule<'_>; _] = [
+        &stop_if_quarantined,
+        &fail_if_epoch_changed,
+        &|state, context, plan| fail_diverged_nodes(state, context, plan, host),
+        &|state, context, plan| handle_node_failures(state, context, plan, host),
+        &roll_back_interrupted_hard_fork,
+        &roll_back_retried_nodes,
+        &mark_untouched_rolled_back,
+        &pause_after_canaries,
         &data_checks::end_rehearsal,
         &preconditions::take_snapshot,
-        &|state, context, plan| end(state, context, plan, host),
+        &|state, context, plan| end_if_finished(state, context, plan, host),
     ];
-    for step in steps {
-        let plan = state.plans.get(&id).filter(|plan| plan.status.is_live());
+    for rule in rules {
+        let plan = state.plans.get(&id).filter(|plan| plan.status.is_active());
         let Some(plan) = plan.cloned() else {
             break;
         };
         // Each rule checks the status before it changes it, and an invalid transition changes
         // nothing.
-        let _ = step(state, context, &plan);
+        let _ = rule(state, context, &plan);
     }
     if state
         .plans
         .get(&id)
         .is_some_and(|plan| plan.status.is_final())
     {
-        quarantine::after(state, context, id);
-        forget_stages(state, id);
+        quarantine::quarantine_if_failed(state, context, id);
+        clear_staging_intents(state, id);
     }
 }
 
@@ -76,7 +76,7 @@ fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: O
 ///
 /// The plan fails if it has not disrupted a node, pauses if a scope prefers manual rollbacks, and
 /// rolls back otherwise.
-fn leave_quarantined(
+fn stop_if_quarantined(
     state: &mut State,
     context: &mut Context<'_>,
     plan: &Plan,
@@ -97,22 +97,22 @@ fn leave_quarantined(
         Class::ManualRollbackRequested
     };
     if is_untouched(state, plan) {
-        return move_plan(state, context, plan.id, |plan| plan.fail(why));
+        return transition_plan(state, context, plan.id, |plan| plan.fail(why));
     }
     if preference::is_manual(state, plan) {
         return pause(state, context, plan.id, why);
     }
-    let turn = Turn {
+    let turn = RollbackCause {
         scope: Scope::All,
         class,
         since_run_ms: state.run_ms(),
     };
-    turn_by_itself(state, context, plan.id, turn, why)
+    begin_automatic_rollback(state, context, plan.id, turn, why)
 }
 
 /// Fails a plan whose identity epoch has ended. A plan that has already disrupted a node continues,
 /// because stopping it would leave mixed versions.
-fn leave_old_epoch(
+fn fail_if_epoch_changed(
     state: &mut State,
     context: &mut Context<'_>,
     plan: &Plan,
@@ -120,7 +120,7 @@ fn leave_old_epoch(
     match preconditions::epoch_fence(state, plan) {
         Err(Refusal::EpochFenced { made, now, .. }) if is_untouched(state, plan) => {
             let why = state.stored_text().epoch_fenced(plan.id, made, now);
-            move_plan(state, context, plan.id, |plan| plan.fail(why))
+            transition_plan(state, context, plan.id, |plan| plan.fail(why))
         }
         _ => Ok(()),
     }
@@ -129,14 +129,14 @@ fn leave_old_epoch(
 /// Returns whether no node has had a permit or is in progress, so that there is nothing to roll
 /// back.
 fn is_untouched(state: &State, plan: &Plan) -> bool {
-    plan.nodes.values().all(|node| !node.permitted) && in_hand(state, plan).is_none()
+    plan.nodes.values().all(|node| !node.permitted) && node_in_progress(state, plan).is_none()
 }
 
 /// Fails an updated node that reports that it runs, or would next start, a different binary.
 ///
 /// Its host rolled back while isolated, or the file was changed externally. Without this rule, the
 /// plan could complete with a node on the wrong version (I10).
-fn strayed(
+fn fail_diverged_nodes(
     state: &mut State,
     context: &mut Context<'_>,
     plan: &Plan,
@@ -148,14 +148,15 @@ fn strayed(
         }
         let runs = host.database.digest.or(host.database.installed)?;
         let own = node.target.as_ref().map(|target| target.digest);
-        let strayed = runs != own.or(plan.release.as_ref().map(|release| release.sha256))?;
+        let fail_diverged_nodes =
+            runs != own.or(plan.release.as_ref().map(|release| release.sha256))?;
         let back = node.rollback_target.as_ref().map(|back| back.digest);
         let class = if back == Some(runs) {
             Class::HealthGateFailed
         } else {
             Class::VersionMismatch
         };
-        strayed.then(|| (name.clone(), class, runs))
+        fail_diverged_nodes.then(|| (name.clone(), class, runs))
     };
     let left: Vec<_> = match only {
         Some(name) => {
@@ -168,7 +169,7 @@ fn strayed(
     };
     for (name, class, runs) in left {
         let detail = state.stored_text().binary_changed(runs.short());
-        fail(state, context, plan.id, &name, class, &detail)?;
+        mark_failed(state, context, plan.id, &name, class, &detail)?;
     }
     Ok(())
 }
@@ -182,7 +183,7 @@ fn runs(state: &State, name: &NodeName) -> Option<Digest> {
 
 /// Rolls back, pauses or fails the plan when a node has newly failed, according to
 /// `on_node_failure`.
-fn react(
+fn handle_node_failures(
     state: &mut State,
     context: &mut Context<'_>,
     plan: &Plan,
@@ -191,12 +192,12 @@ fn react(
     let has_failed = |node: &Progress| matches!(node.status, progress::Status::Failed { .. });
     // Only this host's node needs checking. An earlier failure of another node would already have
     // stopped the plan.
-    if plan.goes_forward() && host.is_some_and(|name| !plan.nodes.get(name).is_some_and(has_failed))
+    if plan.is_advancing() && host.is_some_and(|name| !plan.nodes.get(name).is_some_and(has_failed))
     {
         return Ok(());
     }
-    let fresh = |name: &NodeName, node: &Progress| match &node.status {
-        progress::Status::Failed { class, detail } if !plan.takes_back(name) => {
+    let new_failure = |name: &NodeName, node: &Progress| match &node.status {
+        progress::Status::Failed { class, detail } if !plan.rolls_back(name) => {
             Some((*class, detail.clone()))
         }
         _ => None,
@@ -205,14 +206,14 @@ fn react(
         .nodes
         .iter()
         .filter_map(|(name, node)| {
-            fresh(name, node).map(|(class, detail)| (name.clone(), class, detail))
+            new_failure(name, node).map(|(class, detail)| (name.clone(), class, detail))
         })
         .collect();
     let Some((name, class, detail)) = failed.first().cloned() else {
         return Ok(());
     };
-    if is_untouched(state, plan) || data_checks::is_only_staging(plan) || !plan.can_turn() {
-        return move_plan(state, context, plan.id, |plan| {
+    if is_untouched(state, plan) || data_checks::is_only_staging(plan) || !plan.can_roll_back() {
+        return transition_plan(state, context, plan.id, |plan| {
             plan.fail(format!("{name}: {detail}"))
         });
     }
@@ -222,7 +223,7 @@ fn react(
         return Ok(());
     }
     let why = format!("{name} failed: {detail}");
-    let turn = |scope| Turn {
+    let turn = |scope| RollbackCause {
         scope,
         class,
         since_run_ms: state.run_ms(),
@@ -248,10 +249,10 @@ fn react(
     }
     // Extending the rollback would discard writes. Continue the current one; its result names the
     // nodes that remain.
-    if plan.status == Status::RollingBack && !plan.written_since(&turn.scope).is_empty() {
+    if plan.status == Status::RollingBack && !plan.nodes_losing_writes(&turn.scope).is_empty() {
         return Ok(());
     }
-    turn_by_itself(state, context, plan.id, turn, why)
+    begin_automatic_rollback(state, context, plan.id, turn, why)
 }
 
 fn pause(
@@ -260,7 +261,7 @@ fn pause(
     id: PlanId,
     why: String,
 ) -> Result<(), Refusal> {
-    move_plan(state, context, id, |plan| {
+    transition_plan(state, context, id, |plan| {
         plan.pause(false)?;
         plan.detail = Some(why);
         Ok(())
@@ -270,8 +271,12 @@ fn pause(
 /// Rolls back a hard fork that is paused or cancelled while nodes are mid-update.
 ///
 /// Those nodes are stopped or drained, so waiting in that state would extend the outage.
-fn leave_no_half(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
-    let is_half = || {
+fn roll_back_interrupted_hard_fork(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    let is_mid_update = || {
         plan.nodes.values().any(|node| {
             let moves = matches!(
                 node.status,
@@ -282,11 +287,11 @@ fn leave_no_half(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> R
             moves && node.permitted
         })
     };
-    let stands = matches!(plan.status, Status::Paused { .. }) || plan.cancelling;
-    if !(plan.strategy.hard_fork && plan.is_update() && stands && is_half()) {
+    let is_stopped = matches!(plan.status, Status::Paused { .. }) || plan.cancelling;
+    if !(plan.strategy.hard_fork && plan.is_update() && is_stopped && is_mid_update()) {
         return Ok(());
     }
-    let turn = Turn {
+    let turn = RollbackCause {
         scope: Scope::All,
         class: Class::ManualRollbackRequested,
         since_run_ms: state.run_ms(),
@@ -295,7 +300,7 @@ fn leave_no_half(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> R
         .detail
         .clone()
         .unwrap_or_else(|| state.stored_text().hard_fork_stopped());
-    turn_by_itself(state, context, plan.id, turn, why)
+    begin_automatic_rollback(state, context, plan.id, turn, why)
 }
 
 /// Includes in the rollback any node that was waiting for a retry, but runs the new binary from its
@@ -303,7 +308,7 @@ fn leave_no_half(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> R
 ///
 /// The node is marked as failed, because the rollback ignores waiting nodes and would leave it on
 /// the new release.
-fn count_retried_in(
+fn roll_back_retried_nodes(
     state: &mut State,
     context: &mut Context<'_>,
     plan: &Plan,
@@ -314,12 +319,14 @@ fn count_retried_in(
     let left: Vec<NodeName> = plan
         .nodes
         .iter()
-        .filter(|(name, node)| plan.takes_back(name) && waits_on_new(state, plan, name, node))
+        .filter(|(name, node)| {
+            plan.rolls_back(name) && awaits_retry_on_new_binary(state, plan, name, node)
+        })
         .map(|(name, _)| name.clone())
         .collect();
     for name in left {
         let detail = state.stored_text().retry_superseded();
-        move_node(state, context, plan.id, &name, |status| {
+        transition_node(state, context, plan.id, &name, |status| {
             status.fail(Class::ManualRollbackRequested, detail)
         })?;
     }
@@ -328,15 +335,20 @@ fn count_retried_in(
 
 /// Returns whether the node is waiting for a retry and runs, or would next start, the plan's binary
 /// from its first attempt.
-fn waits_on_new(state: &State, plan: &Plan, name: &NodeName, node: &Progress) -> bool {
-    let waits = matches!(
+fn awaits_retry_on_new_binary(
+    state: &State,
+    plan: &Plan,
+    name: &NodeName,
+    node: &Progress,
+) -> bool {
+    let is_waiting = matches!(
         node.status,
         progress::Status::Pending | progress::Status::Staging | progress::Status::Staged
     );
     let runs = runs(state, name);
     let new = plan.target_of(name).map(|target| target.digest);
     let old = node.rollback_target.as_ref().map(|target| target.digest);
-    waits && node.permitted && runs == new && new != old
+    is_waiting && node.permitted && runs == new && new != old
 }
 
 /// Marks failed nodes that are still on their old binary as rolled back, which avoids an
@@ -344,7 +356,7 @@ fn waits_on_new(state: &State, plan: &Plan, name: &NodeName, node: &Progress) ->
 ///
 /// A node without a rollback target never got a grant, so it is unchanged whether or not it is
 /// healthy. Any slot that it holds comes from an earlier plan.
-fn put_untouched_back(
+fn mark_untouched_rolled_back(
     state: &mut State,
     context: &mut Context<'_>,
     plan: &Plan,
@@ -361,17 +373,17 @@ fn put_untouched_back(
             let free = host.is_some_and(|host| {
                 // Check the installed binary too, because it runs after the next start.
                 let seen = [host.database.digest, host.database.installed];
-                let is_where_it_was = !node.permitted || seen == [old; 2];
-                old.is_none() || (host.slot.is_none() && is_where_it_was)
+                let is_unchanged = !node.permitted || seen == [old; 2];
+                old.is_none() || (host.slot.is_none() && is_unchanged)
             });
             let failed = matches!(node.status, progress::Status::Failed { .. });
             let healthy = host.is_some_and(|host| host.database.healthy);
-            failed && free && (healthy || old.is_none()) && plan.takes_back(name)
+            failed && free && (healthy || old.is_none()) && plan.rolls_back(name)
         })
         .map(|(name, _)| name.clone())
         .collect();
     for name in untouched {
-        move_node(state, context, plan.id, &name, |status| {
+        transition_node(state, context, plan.id, &name, |status| {
             status.rolled_back()
         })?;
     }
@@ -380,7 +392,7 @@ fn put_untouched_back(
 
 /// Pauses the plan once its canary nodes are updated, so that an operator can decide whether to
 /// continue.
-fn wait_after_canary(
+fn pause_after_canaries(
     state: &mut State,
     context: &mut Context<'_>,
     plan: &Plan,
@@ -394,15 +406,15 @@ fn wait_after_canary(
     let first: Vec<&str> = first.map(|(name, _)| name.as_str()).collect();
     let enough = first.len() >= plan.strategy.canary as usize;
     let is_last = plan.nodes.values().all(is_updated);
-    let is_due = plan.goes_forward() && enough && !is_last;
-    if !is_due || in_hand(state, plan).is_some() {
+    let is_due = plan.is_advancing() && enough && !is_last;
+    if !is_due || node_in_progress(state, plan).is_some() {
         return Ok(());
     }
     let detail = match first.as_slice() {
         [node] => state.stored_text().canary_healthy(node),
-        nodes => state.stored_text().canaries_healthy(few(nodes)),
+        nodes => state.stored_text().canaries_healthy(format_names(nodes)),
     };
-    move_plan(state, context, plan.id, |plan| {
+    transition_plan(state, context, plan.id, |plan| {
         plan.pause(false)?;
         plan.canary = Canary::Waits;
         plan.detail = Some(detail);
@@ -412,20 +424,20 @@ fn wait_after_canary(
 
 /// Clears the unfinished staging intents of a plan that has ended, so that hosts stop staging.
 /// Their generations are not reused.
-fn forget_stages(state: &mut State, id: PlanId) {
+fn clear_staging_intents(state: &mut State, id: PlanId) {
     let Some(plan) = state.plans.get(&id).cloned() else {
         return;
     };
     for name in plan.nodes.keys() {
-        let waits = |node: &Node| {
-            node.is_unanswered()
+        let is_waiting = |node: &Node| {
+            node.has_pending_intent()
                 && node.slot.is_none()
                 && node
                     .intent
                     .as_ref()
                     .is_some_and(|intent| intent.plan == plan.id)
         };
-        if state.nodes.get(name).is_some_and(waits)
+        if state.nodes.get(name).is_some_and(is_waiting)
             && let Ok(node) = state.node_mut(name)
         {
             node.intent = None;

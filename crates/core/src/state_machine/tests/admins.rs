@@ -9,7 +9,7 @@ use crate::access::token::Permission;
 use crate::base::base64::Base64;
 use crate::base::digest::Digest;
 use crate::base::ids::MemberId;
-use crate::base::limits::OBJECTION_MAX;
+use crate::base::limits::ADMIN_UNDO_WINDOW;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::apply_membership;
 use crate::state_machine::commands::{
@@ -18,7 +18,7 @@ use crate::state_machine::commands::{
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
 use crate::state_machine::submission::Position;
-use crate::state_machine::test_log::Log;
+use crate::state_machine::test_log::TestCluster;
 
 fn key(number: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
@@ -26,8 +26,8 @@ fn key(number: u8) -> Ed25519KeyPair {
 
 /// Returns a cluster with the administrators `old` and `new`, and three approvers. `old` also has
 /// an approval key.
-fn cluster() -> Log {
-    let mut log = Log::of(3);
+fn cluster() -> TestCluster {
+    let mut log = TestCluster::with_nodes(3);
     let people = [
         ("old", Role::Admin, Some(1)),
         ("new", Role::Admin, None),
@@ -44,7 +44,7 @@ fn cluster() -> Log {
             ttl_ms: 1_000_000,
             key,
         };
-        log.order(Command::CreateToken(create)).unwrap();
+        log.apply_as_operator(Command::CreateToken(create)).unwrap();
     }
     log
 }
@@ -57,11 +57,11 @@ fn rotate(id: &str) -> Command {
     })
 }
 
-fn signed(log: &Log, by: u8) -> Base64 {
+fn signed(log: &TestCluster, by: u8) -> Base64 {
     signed_for(log, by, None)
 }
 
-fn signed_for(log: &Log, by: u8, at_epoch: Option<u64>) -> Base64 {
+fn signed_for(log: &TestCluster, by: u8, at_epoch: Option<u64>) -> Base64 {
     let cluster = log.state.head.cluster.as_ref().unwrap();
     let message = statement(
         &cluster.id,
@@ -73,17 +73,17 @@ fn signed_for(log: &Log, by: u8, at_epoch: Option<u64>) -> Base64 {
     key(by).sign(message.as_bytes()).as_ref().to_vec().into()
 }
 
-fn replace(log: &mut Log, signatures: Vec<Base64>) -> Result<Reply, Refusal> {
+fn replace(log: &mut TestCluster, signatures: Vec<Base64>) -> Result<Reply, Refusal> {
     replace_at(log, signatures, None)
 }
 
 fn replace_at(
-    log: &mut Log,
+    log: &mut TestCluster,
     signatures: Vec<Base64>,
     at_epoch: Option<u64>,
 ) -> Result<Reply, Refusal> {
     let (old, new) = ("old".to_owned(), "new".to_owned());
-    log.order(Command::ReplaceAdmin(ReplaceAdmin {
+    log.apply_as_operator(Command::ReplaceAdmin(ReplaceAdmin {
         old,
         new,
         signatures,
@@ -92,7 +92,7 @@ fn replace_at(
 }
 
 #[test]
-fn most_approvers_replace_an_administrator_who_has_no_say_in_it() {
+fn approver_majority_replaces_admin() {
     let mut log = cluster();
     let [own, anna, ben] = [1, 2, 3].map(|number| signed(&log, number));
     for few in [
@@ -115,12 +115,13 @@ fn most_approvers_replace_an_administrator_who_has_no_say_in_it() {
 
 /// The old administrator learns of the replacement, and keeps full rights until it takes effect.
 #[test]
-fn what_she_does_against_it_counts_for_nothing_and_is_undone() {
+fn replacement_undoes_old_admins_changes() {
     let mut log = cluster();
     let signatures = vec![signed(&log, 2), signed(&log, 3)];
-    let says = |log: &mut Log, who: &str, command: Command| {
+    let apply_as_admin = |log: &mut TestCluster, who: &str, command: Command| {
         let (id, role) = (who.to_owned(), Role::Admin);
-        log.enter(Principal::Token { id, role }, command).unwrap();
+        log.apply_as(Principal::Token { id, role }, command)
+            .unwrap();
     };
     let revoke = |id: &str| Command::RevokeToken(RevokeToken { id: id.to_owned() });
     let create = |id: &str, role, number: Option<u8>| {
@@ -133,18 +134,18 @@ fn what_she_does_against_it_counts_for_nothing_and_is_undone() {
             key,
         })
     };
-    says(&mut log, "old", revoke("ben"));
-    says(&mut log, "old", create("friend", Role::Admin, None));
-    says(&mut log, "friend", revoke("new"));
+    apply_as_admin(&mut log, "old", revoke("ben"));
+    apply_as_admin(&mut log, "old", create("friend", Role::Admin, None));
+    apply_as_admin(&mut log, "friend", revoke("new"));
     for (name, number) in [("m1", 11), ("m2", 12), ("m3", 13)] {
-        says(
+        apply_as_admin(
             &mut log,
             "friend",
             create(name, Role::Approver, Some(number)),
         );
     }
     let from = log.state.head.identity_epoch;
-    says(
+    apply_as_admin(
         &mut log,
         "old",
         Command::AdvanceEpoch(AdvanceEpoch { from }),
@@ -156,7 +157,7 @@ fn what_she_does_against_it_counts_for_nothing_and_is_undone() {
     let good: Vec<&str> = good.map(|token| token.id.as_str()).collect();
     assert_eq!(good, ["anna", "ben", "carl", "new"]);
     // The signatures cannot be replayed.
-    says(&mut log, "new", create("old", Role::Admin, None));
+    apply_as_admin(&mut log, "new", create("old", Role::Admin, None));
     let again = replace(&mut log, signatures);
     assert!(matches!(
         again,
@@ -165,7 +166,7 @@ fn what_she_does_against_it_counts_for_nothing_and_is_undone() {
 }
 
 #[test]
-fn a_later_epoch_is_waited_for_whatever_begins_it_and_however_long_that_takes() {
+fn scheduled_replacement_waits_for_its_epoch() {
     let mut log = cluster();
     let from = log.state.head.identity_epoch;
     let at = Some(from + 3);
@@ -182,11 +183,12 @@ fn a_later_epoch_is_waited_for_whatever_begins_it_and_however_long_that_takes() 
     let objects = RevokeToken {
         id: "new".to_owned(),
     };
-    log.enter(Principal::Token { id, role }, objects.into())
+    log.apply_as(Principal::Token { id, role }, objects.into())
         .unwrap();
-    log.state.head.clock.wall_ms += 2 * OBJECTION_MAX.0;
-    log.order(AdvanceEpoch { from: from + 1 }.into()).unwrap();
-    let revoked = |log: &Log| ["old", "new"].map(|id| log.state.tokens[id].revoked);
+    log.state.head.clock.wall_ms += 2 * ADMIN_UNDO_WINDOW.0;
+    log.apply_as_operator(AdvanceEpoch { from: from + 1 }.into())
+        .unwrap();
+    let revoked = |log: &TestCluster| ["old", "new"].map(|id| log.state.tokens[id].revoked);
     assert_eq!(revoked(&log), [false, true]);
 
     let position = Position {
@@ -202,7 +204,7 @@ fn a_later_epoch_is_waited_for_whatever_begins_it_and_however_long_that_takes() 
 }
 
 #[test]
-fn whoever_is_to_go_takes_over_no_token_of_those_who_decide_that() {
+fn admin_cannot_take_over_approver_or_admin_tokens() {
     let mut log = cluster();
     let old = || Principal::Token {
         id: "old".to_owned(),
@@ -211,10 +213,10 @@ fn whoever_is_to_go_takes_over_no_token_of_those_who_decide_that() {
     let (hash, ttl_ms) = (Digest::of(b"hers"), 1_000_000);
     for id in ["new", "anna"] {
         let refused = Err(Refusal::TokenOfAnother { id: id.to_owned() });
-        assert_eq!(log.enter(old(), rotate(id)), refused);
+        assert_eq!(log.apply_as(old(), rotate(id)), refused);
         let id = id.to_owned();
         let revoke = RevokeToken { id: id.clone() };
-        log.enter(old(), revoke.into()).unwrap();
+        log.apply_as(old(), revoke.into()).unwrap();
         let (grants, key) = (Permission::Role(Role::Viewer), None);
         let create = CreateToken {
             id,
@@ -223,10 +225,10 @@ fn whoever_is_to_go_takes_over_no_token_of_those_who_decide_that() {
             ttl_ms,
             key,
         };
-        assert_eq!(log.enter(old(), create.into()), refused);
+        assert_eq!(log.apply_as(old(), create.into()), refused);
     }
-    log.enter(old(), rotate("old")).unwrap();
-    log.member_says(1, rotate("ben")).unwrap();
+    log.apply_as(old(), rotate("old")).unwrap();
+    log.apply_as_member(1, rotate("ben")).unwrap();
     let signatures = vec![signed(&log, 2), signed(&log, 3)];
     assert_eq!(replace(&mut log, signatures), Ok(Reply::Done));
     let revoked = ["old", "new", "anna"].map(|id| log.state.tokens[&id.to_owned()].revoked);
@@ -234,7 +236,7 @@ fn whoever_is_to_go_takes_over_no_token_of_those_who_decide_that() {
 }
 
 #[test]
-fn a_token_that_she_rotated_goes_with_her_also_when_its_holder_did_so_since() {
+fn replacement_revokes_tokens_rotated_by_old_admin() {
     let mut log = cluster();
     let by = |id: &str| Principal::Token {
         id: id.to_owned(),
@@ -253,14 +255,14 @@ fn a_token_that_she_rotated_goes_with_her_also_when_its_holder_did_so_since() {
             ttl_ms,
             key,
         };
-        log.order(create.into()).unwrap();
+        log.apply_as_operator(create.into()).unwrap();
     }
-    log.enter(by("old"), rotate("ci")).unwrap();
-    log.enter(by("ci"), rotate("ci")).unwrap();
+    log.apply_as(by("old"), rotate("ci")).unwrap();
+    log.apply_as(by("ci"), rotate("ci")).unwrap();
     let signatures = vec![signed(&log, 2), signed(&log, 3)];
     assert_eq!(replace(&mut log, signatures), Ok(Reply::Done));
     for id in ["ci", "join"] {
         let refused = Err(Refusal::NotRotated { id: id.to_owned() });
-        assert_eq!(log.enter(by("new"), rotate(id)), refused);
+        assert_eq!(log.apply_as(by("new"), rotate(id)), refused);
     }
 }

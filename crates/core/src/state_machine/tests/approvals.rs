@@ -11,11 +11,11 @@ use crate::plans::approval::statement;
 use crate::plans::strategy::Strategy;
 use crate::scopes::Scope;
 use crate::state_machine::commands::{
-    ApprovePlan, ChangeSettings, Command, CreateToken, KeepScope, RevokeToken,
+    ApprovePlan, ChangeSettings, Command, CreateToken, PutScope, RevokeToken,
 };
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
-use crate::state_machine::test_log::{Log, PLAN, execute, name, release, spec};
+use crate::state_machine::test_log::{PLAN, TestCluster, execute, name, release, spec};
 
 fn key(number: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
@@ -23,8 +23,8 @@ fn key(number: u8) -> Ed25519KeyPair {
 
 /// Returns a pending plan that needs two approvals. There are three approver tokens, two of which
 /// share a key.
-fn pending() -> Log {
-    let mut log = Log::of(3);
+fn pending() -> TestCluster {
+    let mut log = TestCluster::with_nodes(3);
     for (name, number) in [("anna", 1), ("ben", 2), ("anna-again", 1)] {
         let create = CreateToken {
             id: name.to_owned(),
@@ -33,7 +33,7 @@ fn pending() -> Log {
             ttl_ms: 10 * APPROVAL_TTL.0,
             key: Some(key(number).public_key().as_ref().to_vec().into()),
         };
-        log.order(Command::CreateToken(create)).unwrap();
+        log.apply_as_operator(Command::CreateToken(create)).unwrap();
     }
     let settings = |count| {
         Command::ChangeSettings(ChangeSettings {
@@ -41,23 +41,28 @@ fn pending() -> Log {
             ..ChangeSettings::default()
         })
     };
-    let too_many = log.order(settings(3));
+    let too_many = log.apply_as_operator(settings(3));
     assert!(matches!(
         too_many,
         Err(Refusal::TooFewApprovers { found: 2, .. })
     ));
-    log.order(settings(2)).unwrap();
+    log.apply_as_operator(settings(2)).unwrap();
     let create = || Command::CreatePlan(spec(Strategy::default()));
-    assert_eq!(log.member_says(1, create()), Err(Refusal::MakerUnknown));
-    log.order(create()).unwrap();
+    assert_eq!(log.apply_as_member(1, create()), Err(Refusal::MakerUnknown));
+    log.apply_as_operator(create()).unwrap();
     log
 }
 
 /// Approves the plan as token `name`, signing with key `number` for the cluster ID `cluster`.
-fn yes(log: &mut Log, name: &str, number: u8, cluster: &str) -> Result<Reply, Refusal> {
+fn approve_as(
+    log: &mut TestCluster,
+    name: &str,
+    number: u8,
+    cluster_id: &str,
+) -> Result<Reply, Refusal> {
     let plan = log.state.plan(PLAN).unwrap();
     let text = statement(
-        cluster,
+        cluster_id,
         PLAN,
         plan.revision,
         plan.release.as_ref().unwrap(),
@@ -72,82 +77,83 @@ fn yes(log: &mut Log, name: &str, number: u8, cluster: &str) -> Result<Reply, Re
         id: name.to_owned(),
         role: Role::Approver,
     };
-    log.enter(actor, Command::ApprovePlan(approve))
+    log.apply_as(actor, Command::ApprovePlan(approve))
 }
 
-fn cluster(log: &Log) -> String {
+fn cluster_id(log: &TestCluster) -> String {
     log.state.head.cluster.as_ref().unwrap().id.clone()
 }
 
 #[test]
-fn two_others_must_say_yes_before_it_begins() {
+fn execute_requires_two_distinct_approvals() {
     let mut log = pending();
-    let own = cluster(&log);
-    let refused = log.order(execute());
+    let own = cluster_id(&log);
+    let refused = log.apply_as_operator(execute());
     assert!(matches!(
         refused,
         Err(Refusal::NotApproved { needed: 2, .. })
     ));
-    assert_eq!(yes(&mut log, "anna", 1, &own), Ok(Reply::Done));
-    assert_eq!(yes(&mut log, "anna", 1, &own), Ok(Reply::Unchanged));
+    assert_eq!(approve_as(&mut log, "anna", 1, &own), Ok(Reply::Done));
+    assert_eq!(approve_as(&mut log, "anna", 1, &own), Ok(Reply::Unchanged));
     assert_eq!(
-        yes(&mut log, "anna-again", 1, &own),
+        approve_as(&mut log, "anna-again", 1, &own),
         Ok(Reply::Unchanged),
         "one key counted twice"
     );
-    let refused = log.order(execute());
+    let refused = log.apply_as_operator(execute());
     assert!(
         matches!(&refused, Err(Refusal::NotApproved { by, .. }) if by == &["anna"]),
         "{refused:?}"
     );
-    assert_eq!(yes(&mut log, "ben", 2, &own), Ok(Reply::Done));
-    assert!(log.order(execute()).is_ok());
+    assert_eq!(approve_as(&mut log, "ben", 2, &own), Ok(Reply::Done));
+    assert!(log.apply_as_operator(execute()).is_ok());
 }
 
 #[test]
-fn a_forged_a_foreign_and_an_own_yes_are_none() {
+fn forged_foreign_and_self_approvals_are_rejected() {
     let mut log = pending();
-    let own = cluster(&log);
-    let forged = yes(&mut log, "anna", 2, &own);
+    let own = cluster_id(&log);
+    let forged = approve_as(&mut log, "anna", 2, &own);
     assert!(
         matches!(forged, Err(Refusal::NotAnApprover { .. })),
         "{forged:?}"
     );
-    let foreign = yes(&mut log, "anna", 1, "another");
+    let foreign = approve_as(&mut log, "anna", 1, "another");
     assert!(
         matches!(foreign, Err(Refusal::NotAnApprover { .. })),
         "{foreign:?}"
     );
-    let unknown = yes(&mut log, "nobody", 1, &own);
+    let unknown = approve_as(&mut log, "nobody", 1, &own);
     assert!(
         matches!(unknown, Err(Refusal::NotAnApprover { .. })),
         "{unknown:?}"
     );
     log.state.plans.get_mut(&PLAN).unwrap().creator = "token anna".to_owned();
-    let of_its_maker = yes(&mut log, "anna", 1, &own);
+    let by_author = approve_as(&mut log, "anna", 1, &own);
     assert!(
-        matches!(of_its_maker, Err(Refusal::NotAnApprover { .. })),
-        "{of_its_maker:?}"
+        matches!(by_author, Err(Refusal::NotAnApprover { .. })),
+        "{by_author:?}"
     );
 }
 
 #[test]
-fn a_yes_ends_with_its_token_its_time_and_the_plan_as_it_was() {
-    let spoils: [fn(&mut Log); 3] = [
+fn revocation_expiry_and_edit_invalidate_approval() {
+    let invalidations: [fn(&mut TestCluster); 3] = [
         |log| {
             let id = "anna".to_owned();
-            log.order(Command::RevokeToken(RevokeToken { id })).unwrap();
+            log.apply_as_operator(Command::RevokeToken(RevokeToken { id }))
+                .unwrap();
         },
         |log| log.wall_ms += APPROVAL_TTL.0,
         |log| log.state.plans.get_mut(&PLAN).unwrap().revision += 1,
     ];
-    for spoil in spoils {
+    for invalidate in invalidations {
         let mut log = pending();
-        let own = cluster(&log);
-        yes(&mut log, "anna", 1, &own).unwrap();
-        yes(&mut log, "ben", 2, &own).unwrap();
-        spoil(&mut log);
-        let refused = log.order(execute());
+        let own = cluster_id(&log);
+        approve_as(&mut log, "anna", 1, &own).unwrap();
+        approve_as(&mut log, "ben", 2, &own).unwrap();
+        invalidate(&mut log);
+        let refused = log.apply_as_operator(execute());
         assert!(
             matches!(refused, Err(Refusal::NotApproved { .. })),
             "{refused:?}"
@@ -157,16 +163,17 @@ fn a_yes_ends_with_its_token_its_time_and_the_plan_as_it_was() {
 
 /// Every approver of an affected scope must approve, and no other approver may.
 #[test]
-fn in_a_scope_its_approvers_decide() {
+fn scope_requires_its_own_approvers() {
     let mut log = pending();
-    let own = cluster(&log);
+    let own = cluster_id(&log);
     let settings = ChangeSettings {
         approvals: Some(0),
         ..ChangeSettings::default()
     };
-    log.order(Command::ChangeSettings(settings)).unwrap();
+    log.apply_as_operator(Command::ChangeSettings(settings))
+        .unwrap();
     let scope = |approver: &str, nodes: &[u64]| {
-        Command::KeepScope(KeepScope {
+        Command::PutScope(PutScope {
             scope: Scope {
                 name: "payments".parse().unwrap(),
                 nodes: nodes.iter().map(|number| name(*number)).collect(),
@@ -175,38 +182,38 @@ fn in_a_scope_its_approvers_decide() {
             },
         })
     };
-    let unknown = log.order(scope("nobody", &[1]));
+    let unknown = log.apply_as_operator(scope("nobody", &[1]));
     assert!(matches!(unknown, Err(Refusal::NoApproverToken { .. })));
-    log.order(scope("anna", &[1, 2])).unwrap();
-    let refused = log.order(execute());
+    log.apply_as_operator(scope("anna", &[1, 2])).unwrap();
+    let refused = log.apply_as_operator(execute());
     assert!(
         matches!(&refused, Err(Refusal::NotApproved { missing, .. }) if missing == &["anna"]),
         "{refused:?}"
     );
-    let outsider = yes(&mut log, "ben", 2, &own);
+    let outsider = approve_as(&mut log, "ben", 2, &own);
     assert!(matches!(outsider, Err(Refusal::NotAnApprover { .. })));
     // A plan that does not affect the scope needs no approval.
-    log.state.plans.get_mut(&PLAN).unwrap().asked_nodes = Some([name(3)].into());
-    assert!(log.again().order(execute()).is_ok());
-    log.state.plans.get_mut(&PLAN).unwrap().asked_nodes = None;
-    assert_eq!(yes(&mut log, "anna", 1, &own), Ok(Reply::Done));
-    assert!(log.order(execute()).is_ok());
+    log.state.plans.get_mut(&PLAN).unwrap().requested_nodes = Some([name(3)].into());
+    assert!(log.fork().apply_as_operator(execute()).is_ok());
+    log.state.plans.get_mut(&PLAN).unwrap().requested_nodes = None;
+    assert_eq!(approve_as(&mut log, "anna", 1, &own), Ok(Reply::Done));
+    assert!(log.apply_as_operator(execute()).is_ok());
 }
 
 #[test]
-fn whoever_puts_another_file_into_a_plan_cannot_approve_it() {
+fn editor_of_release_cannot_approve() {
     let mut log = pending();
-    let own = cluster(&log);
-    yes(&mut log, "ben", 2, &own).unwrap();
+    let own = cluster_id(&log);
+    approve_as(&mut log, "ben", 2, &own).unwrap();
     let other = edit(&release().url, Digest::of(b"hers"));
-    assert_eq!(log.refuses(1, other.clone()), Some(Refusal::MakerUnknown));
+    assert_eq!(log.rejection(1, other.clone()), Some(Refusal::MakerUnknown));
     let anna = Principal::Token {
         id: "anna".to_owned(),
         role: Role::Admin,
     };
-    log.enter(anna, other).unwrap();
-    let refused = yes(&mut log, "anna", 1, &own);
+    log.apply_as(anna, other).unwrap();
+    let refused = approve_as(&mut log, "anna", 1, &own);
     assert!(matches!(refused, Err(Refusal::NotAnApprover { .. })));
-    let refused = log.order(execute());
+    let refused = log.apply_as_operator(execute());
     assert!(matches!(refused, Err(Refusal::NotApproved { by, .. }) if by.is_empty()));
 }

@@ -6,11 +6,11 @@ use crate::plans::gates::Gate;
 use crate::plans::plan::{Canary, Status};
 use crate::plans::strategy::{OnNodeFailure, Strategy};
 use crate::state_machine::commands::{Command, FailNode, Purpose, ResumePlan};
-use crate::state_machine::test_log::{Log, PLAN, healthy, new};
+use crate::state_machine::test_log::{PLAN, TestCluster, healthy, new};
 
 /// Returns a plan that is paused after updating its canary, `n2`.
-fn waits() -> Log {
-    let mut log = Log::rolling(
+fn paused_after_canary() -> TestCluster {
+    let mut log = TestCluster::rolling(
         3,
         Strategy {
             canary: 1,
@@ -25,16 +25,16 @@ fn waits() -> Log {
 }
 
 #[test]
-fn the_others_follow_when_somebody_says_so_and_it_waits_once() {
-    let mut log = waits();
+fn resume_after_canary_does_not_pause_again() {
+    let mut log = paused_after_canary();
     let (plan, direction) = (PLAN, None);
-    log.order(Command::ResumePlan(ResumePlan { plan, direction }))
+    log.apply_as_operator(Command::ResumePlan(ResumePlan { plan, direction }))
         .unwrap();
     log.update(3);
     assert_eq!(log.status(), Status::InProgress);
 }
 
-fn falls_ill(log: &mut Log) {
+fn fail_canary(log: &mut TestCluster) {
     log.node(2).database = healthy(new());
     log.node(2).database.healthy = false;
     let seen_run_ms = Some(log.progress(2).since_run_ms);
@@ -46,14 +46,14 @@ fn falls_ill(log: &mut Log) {
         detail: "it answers 503".to_owned(),
         seen_run_ms,
     };
-    log.lead(Command::FailNode(failed));
+    log.apply_as_leader(Command::FailNode(failed));
 }
 
 #[test]
-fn one_that_falls_ill_and_may_not_go_back_is_not_called_well() {
-    let mut log = waits();
+fn canary_failure_with_pause_strategy_is_reported() {
+    let mut log = paused_after_canary();
     log.plan().strategy.on_node_failure = OnNodeFailure::Pause;
-    falls_ill(&mut log);
+    fail_canary(&mut log);
     assert_eq!(
         log.plan().detail.as_deref(),
         Some("n2 failed: it answers 503")
@@ -61,15 +61,15 @@ fn one_that_falls_ill_and_may_not_go_back_is_not_called_well() {
 }
 
 #[test]
-fn one_that_falls_ill_while_it_is_looked_at_goes_back_by_itself() {
-    let mut log = waits();
-    falls_ill(&mut log);
+fn canary_failure_rolls_back_automatically() {
+    let mut log = paused_after_canary();
+    fail_canary(&mut log);
     assert_eq!(log.status(), Status::RollingBack);
 }
 
 #[test]
-fn no_other_node_goes_beside_the_first_though_two_may_be_down() {
-    let mut log = Log::rolling(
+fn canary_phase_limits_slots_below_budget() {
+    let mut log = TestCluster::rolling(
         5,
         Strategy {
             canary: 1,
@@ -77,9 +77,9 @@ fn no_other_node_goes_beside_the_first_though_two_may_be_down() {
             ..Strategy::default()
         },
     );
-    log.works(2);
+    log.start_update(2);
     let second = log.grant(3, Purpose::Update, &[]);
-    assert_eq!(log.shut(second.clone()), Some(Gate::Slot));
+    assert_eq!(log.blocking_gate(second.clone()), Some(Gate::Slot));
     log.plan().canary = Canary::Passed;
-    log.lead(second);
+    log.apply_as_leader(second);
 }

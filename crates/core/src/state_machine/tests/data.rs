@@ -3,22 +3,22 @@
 
 use crate::base::failure::Class;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::{Answer, Report};
+use crate::fleet::observation::{IntentResult, Report};
 use crate::plans::plan::Status;
 use crate::plans::progress::Step;
 use crate::plans::strategy::{OnNodeFailure, Strategy};
-use crate::state_machine::commands::{Command, LoseQuorum, Purpose, RollBackPlan};
-use crate::state_machine::test_log::{Log, PLAN, healthy, new};
+use crate::state_machine::commands::{Command, Purpose, RecordQuorumLoss, RollBackPlan};
+use crate::state_machine::test_log::{PLAN, TestCluster, healthy, new};
 
-fn rolling(strategy: Strategy) -> Log {
-    let mut log = Log::rolling(3, strategy);
+fn rolling(strategy: Strategy) -> TestCluster {
+    let mut log = TestCluster::rolling(3, strategy);
     let release = log.plan().release.as_mut().unwrap();
     release.back_up_data = true;
     log
 }
 
-fn fails(log: &mut Log, number: u64, step: Step) {
-    log.works(number);
+fn fail_node(log: &mut TestCluster, number: u64, step: Step) {
+    log.start_update(number);
     let goal = log.node(number).intent.clone().unwrap().goal;
     assert!(matches!(
         goal,
@@ -30,7 +30,7 @@ fn fails(log: &mut Log, number: u64, step: Step) {
     log.report(number, Report::Entered(step)).unwrap();
     log.node(number).database = healthy(new());
     log.node(number).database.healthy = false;
-    let failed = Answer::Failed {
+    let failed = IntentResult::Failed {
         step,
         class: Class::HealthGateFailed,
         detail: "it answered 503".to_owned(),
@@ -40,7 +40,7 @@ fn fails(log: &mut Log, number: u64, step: Step) {
 
 /// Asserts that the plan paused because of writes on `written`, and that an operator can still roll
 /// it back.
-fn waits_for_a_person(log: &mut Log, written: &str) {
+fn assert_waits_for_operator(log: &mut TestCluster, written: &str) {
     assert!(matches!(log.status(), Status::Paused { .. }));
     let detail = log.plan().detail.clone().unwrap();
     assert!(
@@ -48,7 +48,7 @@ fn waits_for_a_person(log: &mut Log, written: &str) {
         "{detail}"
     );
     let (plan, nodes) = (PLAN, None);
-    log.order(Command::RollBackPlan(RollBackPlan {
+    log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
         plan,
         nodes,
         data: Default::default(),
@@ -58,34 +58,37 @@ fn waits_for_a_person(log: &mut Log, written: &str) {
 }
 
 #[test]
-fn a_node_that_no_client_reached_goes_back_by_itself() {
+fn node_without_writes_rolls_back_automatically() {
     let mut log = rolling(Strategy::default());
     log.update(2);
-    fails(&mut log, 3, Step::Verifying);
+    fail_node(&mut log, 3, Step::Verifying);
     assert_eq!(log.status(), Status::RollingBack);
-    log.lead(log.grant(3, Purpose::Rollback { marked: true }, &[3]));
+    log.apply_as_leader(log.grant(3, Purpose::Rollback { marked: true }, &[3]));
 }
 
 #[test]
-fn one_that_clients_wrote_to_waits_for_a_person() {
+fn node_with_writes_waits_for_operator() {
     let mut log = rolling(Strategy::default());
-    fails(&mut log, 3, Step::Soaking);
-    waits_for_a_person(&mut log, "n3");
+    fail_node(&mut log, 3, Step::Soaking);
+    assert_waits_for_operator(&mut log, "n3");
     let mut log = rolling(Strategy {
         on_node_failure: OnNodeFailure::RollbackAll,
         ..Strategy::default()
     });
     log.update(2);
-    fails(&mut log, 3, Step::Verifying);
-    waits_for_a_person(&mut log, "n2");
+    fail_node(&mut log, 3, Step::Verifying);
+    assert_waits_for_operator(&mut log, "n2");
 }
 
 #[test]
-fn neither_does_lost_quorum_give_up_what_was_written() {
+fn quorum_loss_after_writes_pauses() {
     let mut log = rolling(Strategy::default());
     log.update(2);
     let lost = vec!["n3".parse().unwrap()];
-    log.lead(Command::LoseQuorum(LoseQuorum { plan: PLAN, lost }));
+    log.apply_as_leader(Command::RecordQuorumLoss(RecordQuorumLoss {
+        plan: PLAN,
+        lost,
+    }));
     let lost = Status::Paused {
         of: crate::plans::plan::Direction::Forward,
         quorum_lost: true,
@@ -95,10 +98,10 @@ fn neither_does_lost_quorum_give_up_what_was_written() {
 
 /// One node is rolling back when another, which has accepted writes, also fails.
 #[test]
-fn what_stays_on_the_new_release_is_named_at_the_end() {
+fn result_names_nodes_left_on_release() {
     let mut log = rolling(Strategy::default());
     log.update(2);
-    fails(&mut log, 3, Step::Verifying);
+    fail_node(&mut log, 3, Step::Verifying);
     log.node(2).database.digest = Some(crate::state_machine::test_log::old().digest);
     log.report(
         2,
@@ -106,14 +109,15 @@ fn what_stays_on_the_new_release_is_named_at_the_end() {
     )
     .unwrap();
     assert_eq!(log.status(), Status::RollingBack);
-    log.lead(log.grant(3, Purpose::Rollback { marked: true }, &[3]));
+    log.apply_as_leader(log.grant(3, Purpose::Rollback { marked: true }, &[3]));
     log.permit(3, crate::fleet::intent::PermitKind::Drain)
         .unwrap();
     log.permit(3, crate::fleet::intent::PermitKind::Restart)
         .unwrap();
     log.node(3).database = healthy(crate::state_machine::test_log::old());
     let rejoin = crate::fleet::observation::Rejoin::Peers;
-    log.answer(3, Answer::RolledBack { rejoin }, true).unwrap();
+    log.answer(3, IntentResult::RolledBack { rejoin }, true)
+        .unwrap();
     assert_eq!(log.status(), Status::Failed);
     let detail = log.plan().detail.clone().unwrap();
     assert!(detail.ends_with("still on the new release: n2"), "{detail}");

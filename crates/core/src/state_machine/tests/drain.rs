@@ -2,30 +2,31 @@
 
 use crate::base::failure::Class;
 use crate::fleet::intent::{Goal, PermitKind};
-use crate::fleet::observation::{Answer, Report};
+use crate::fleet::observation::{IntentResult, Report};
 use crate::plans::plan::Status;
 use crate::plans::progress::Step;
 use crate::plans::spec::{Kind, Spec};
 use crate::plans::strategy::Strategy;
 use crate::state_machine::commands::{Command, Purpose, RollBackPlan, Tick, UndrainNode};
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::test_log::{Log, PLAN, execute, name, spec};
+use crate::state_machine::test_log::{PLAN, TestCluster, execute, name, spec};
 
 const HOUR: u64 = 3_600_000;
 
 /// Returns a cluster in which `n2` is drained.
-fn drained() -> Log {
-    let mut log = Log::of(3);
-    let asked = Spec {
+fn drained() -> TestCluster {
+    let mut log = TestCluster::with_nodes(3);
+    let drain_spec = Spec {
         release: None,
         drain_ms: Some(HOUR),
         nodes: Some([name(2)].into()),
         ..spec(Strategy::default())
     };
-    log.order(Command::CreatePlan(asked)).unwrap();
-    log.order(execute()).unwrap();
+    log.apply_as_operator(Command::CreatePlan(drain_spec))
+        .unwrap();
+    log.apply_as_operator(execute()).unwrap();
     assert_eq!(log.plan().kind, Kind::Drain);
-    log.lead(log.grant(2, Purpose::Update, &[]));
+    log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
     assert_eq!(log.node(2).intent.as_ref().unwrap().goal, Goal::Drain);
     log.permit(2, PermitKind::Drain).unwrap();
     log.report(2, Report::Entered(Step::Drained)).unwrap();
@@ -33,18 +34,18 @@ fn drained() -> Log {
 }
 
 #[test]
-fn it_lasts_however_long_and_ends_with_the_host_s_word() {
+fn drain_lasts_until_host_reports_undrained() {
     let mut log = drained();
     for _ in 0..3_600 {
         log.wall_ms += 1_000;
         let tick = Tick { previous_ms: 1 };
-        log.lead(Command::Tick(tick));
+        log.apply_as_leader(Command::Tick(tick));
     }
     assert_eq!(
         (log.status(), log.holds_slot(2)),
         (Status::InProgress, true)
     );
-    log.answer(2, Answer::Undrained, false).unwrap();
+    log.answer(2, IntentResult::Undrained, false).unwrap();
     assert_eq!(
         (log.status(), log.holds_slot(2)),
         (Status::Completed, false)
@@ -52,34 +53,37 @@ fn it_lasts_however_long_and_ends_with_the_host_s_word() {
 }
 
 #[test]
-fn whoever_is_done_or_needs_longer_says_so() {
+fn undrain_ends_or_extends_drain() {
     let mut log = drained();
     let undrain = |number, after_ms| {
         let node = name(number);
         Command::UndrainNode(UndrainNode { node, after_ms })
     };
     let node = name(3);
-    assert_eq!(log.order(undrain(3, 0)), Err(Refusal::NotDrained { node }));
-    log.order(undrain(2, 3_600_000)).unwrap();
+    assert_eq!(
+        log.apply_as_operator(undrain(3, 0)),
+        Err(Refusal::NotDrained { node })
+    );
+    log.apply_as_operator(undrain(2, 3_600_000)).unwrap();
     let until = log.plan().until.unwrap();
     assert_eq!(until.run_ms, log.state.run_ms() + 3_600_000);
     assert_eq!(until.wall_ms, log.state.head.clock.wall_ms + 3_600_000);
-    log.order(undrain(2, 0)).unwrap();
+    log.apply_as_operator(undrain(2, 0)).unwrap();
     assert_eq!(log.plan().until.unwrap().run_ms, 0);
 }
 
 /// A drain has nothing to roll back, and the host has already returned the node to rotation.
 #[test]
-fn one_that_fails_ends_its_plan() {
+fn failed_drain_fails_plan() {
     let mut log = drained();
     let (plan, nodes) = (PLAN, None);
-    let back = log.order(Command::RollBackPlan(RollBackPlan {
+    let back = log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
         plan,
         nodes,
         data: Default::default(),
     }));
     assert!(matches!(back, Err(Refusal::WrongStatus { .. })), "{back:?}");
-    let failed = Answer::Failed {
+    let failed = IntentResult::Failed {
         step: Step::Draining,
         class: Class::DrainFailed,
         detail: "no answer".to_owned(),

@@ -3,15 +3,15 @@
 use crate::base::digest::Digest;
 use crate::base::limits::EDITS_KEPT;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::Answer;
+use crate::fleet::observation::IntentResult;
 use crate::plans::deadlines::Deadlines;
-use crate::plans::origins::in_archive;
+use crate::plans::origins::with_archive_digest;
 use crate::plans::strategy::Strategy;
 use crate::state_machine::commands::plan::edit_plan::Source;
 use crate::state_machine::commands::{Command, EditPlan, SkipNode};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
-use crate::state_machine::test_log::{ALLOWED, Log, PLAN, name, release};
+use crate::state_machine::test_log::{ALLOWED, PLAN, TestCluster, name, release};
 
 pub fn edit(url: &str, sha256: Digest) -> Command {
     Command::EditPlan(EditPlan {
@@ -26,44 +26,46 @@ pub fn edit(url: &str, sha256: Digest) -> Command {
 }
 
 #[test]
-fn only_hosts_that_still_fetch_begin_anew() {
-    let mut log = Log::staging(3, Strategy::default());
-    log.answer(1, Answer::Staged, false).unwrap();
+fn source_edit_restages_only_unfinished_hosts() {
+    let mut log = TestCluster::staging(3, Strategy::default());
+    log.answer(1, IntentResult::Staged, false).unwrap();
     let (plan, node) = (PLAN, name(2));
-    log.order(SkipNode { plan, node }.into()).unwrap();
+    log.apply_as_operator(SkipNode { plan, node }.into())
+        .unwrap();
     let before = [1, 2, 3].map(|number| log.generation(number));
     let mirror = format!("{ALLOWED}mirror");
-    log.order(edit(&mirror, release().sha256)).unwrap();
+    log.apply_as_operator(edit(&mirror, release().sha256))
+        .unwrap();
     let after = [1, 2, 3].map(|number| log.generation(number));
     assert_eq!(after, [before[0], before[1], before[2].next()]);
     let goal = log.node(3).intent.clone().unwrap().goal;
     assert!(matches!(goal, Goal::Stage { url: Some(url), .. } if url == mirror));
-    let again = log.order(edit(&mirror, release().sha256));
+    let again = log.apply_as_operator(edit(&mirror, release().sha256));
     assert_eq!(again, Ok(Reply::Unchanged));
 }
 
 #[test]
-fn a_plan_that_has_begun_brings_no_other_file_and_none_from_a_forbidden_place() {
-    let mut log = Log::staging(3, Strategy::default());
+fn started_plan_rejects_other_file_or_forbidden_url() {
+    let mut log = TestCluster::staging(3, Strategy::default());
     let (known, other) = (release(), Digest::of(b"other"));
     // A different archive is rejected even with the same binary, because its other files may be
     // installed too.
-    let archive = in_archive(&known.url, &other);
+    let archive = with_archive_digest(&known.url, &other);
     for command in [edit(&known.url, other), edit(&archive, known.sha256)] {
-        let refused = log.order(command);
+        let refused = log.apply_as_operator(command);
         assert!(matches!(refused, Err(Refusal::BegunWithOtherFile { .. })));
     }
-    let refused = log.order(edit("https://evil.example/x", known.sha256));
+    let refused = log.apply_as_operator(edit("https://evil.example/x", known.sha256));
     assert!(matches!(refused, Err(Refusal::UrlNotAllowed { .. })));
     assert_eq!(log.plan().release, Some(known));
 }
 
 #[test]
-fn the_newest_edits_are_remembered_without_what_a_query_says() {
-    let mut log = Log::staging(3, Strategy::default());
+fn edit_history_is_bounded_and_omits_query_strings() {
+    let mut log = TestCluster::staging(3, Strategy::default());
     for number in 0..=EDITS_KEPT {
         let url = format!("{ALLOWED}{number}?signature=hush");
-        log.order(edit(&url, release().sha256)).unwrap();
+        log.apply_as_operator(edit(&url, release().sha256)).unwrap();
     }
     let plan = log.plan();
     assert_eq!(plan.edits.len(), EDITS_KEPT);

@@ -7,8 +7,8 @@ use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::MemberId;
 use crate::base::limits::{
-    REASON_LENGTH_MAX, REQUEST_KEY_TTL, REQUEST_KEYS_MAX, REQUEST_KEYS_OF_ONE_MAX, RUN_STEP_MAX,
-    TOKENS_MAX,
+    REASON_LENGTH_MAX, REQUEST_KEY_TTL, REQUEST_KEYS_MAX, REQUEST_KEYS_PER_PRINCIPAL_MAX,
+    RUN_STEP_MAX, TOKENS_MAX,
 };
 use crate::base::version::Cluster;
 use crate::fleet::intent::PermitKind;
@@ -26,7 +26,7 @@ use crate::state_machine::commands::{
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, Request};
 use crate::state_machine::submission::{Position, RequestKey, Submission};
-use crate::state_machine::test_log::{Log, PLAN, WALL, execute, name, spec};
+use crate::state_machine::test_log::{PLAN, TestCluster, WALL, execute, name, spec};
 
 fn operator() -> Principal {
     Principal::Token {
@@ -54,7 +54,7 @@ fn key(key: &str, body: &[u8]) -> RequestKey {
     }
 }
 
-fn entered(log: &mut Log, submission: &Submission) -> Result<Reply, Refusal> {
+fn apply_submission(log: &mut TestCluster, submission: &Submission) -> Result<Reply, Refusal> {
     let position = Position {
         index: log.state.head.applied + 1,
         term: log.term,
@@ -70,33 +70,33 @@ fn entered(log: &mut Log, submission: &Submission) -> Result<Reply, Refusal> {
 }
 
 #[test]
-fn a_write_that_comes_again_gets_the_same_answer_and_does_nothing() {
-    let mut log = Log::of(3);
-    let first = entered(&mut log, &create()).unwrap();
-    assert_eq!(entered(&mut log, &create()), Ok(first.clone()));
+fn repeated_request_returns_stored_reply() {
+    let mut log = TestCluster::with_nodes(3);
+    let first = apply_submission(&mut log, &create()).unwrap();
+    assert_eq!(apply_submission(&mut log, &create()), Ok(first.clone()));
     assert_eq!((log.state.plans.len(), log.facts.len()), (1, 0));
     let mut other = create();
     other.request = Some(key("first", b"another body"));
     let reused = Refusal::KeyReused {
         key: "first".to_owned(),
     };
-    assert_eq!(entered(&mut log, &other), Err(reused));
+    assert_eq!(apply_submission(&mut log, &other), Err(reused));
     let mut later = create();
     later.wall_ms = WALL + REQUEST_KEY_TTL.0;
-    assert_eq!(entered(&mut log, &later), Ok(first));
+    assert_eq!(apply_submission(&mut log, &later), Ok(first));
     later.wall_ms += 1;
-    entered(&mut log, &later).unwrap();
+    apply_submission(&mut log, &later).unwrap();
     assert_eq!(log.state.plans.len(), 2, "the key should have expired");
     later.request = Some(key("second", b"body"));
-    entered(&mut log, &later).unwrap();
+    apply_submission(&mut log, &later).unwrap();
     assert_eq!(log.state.requests.len(), 2);
 }
 
 #[test]
-fn keys_are_remembered_as_far_as_there_is_room() {
-    let mut log = Log::of(3);
+fn idempotency_table_is_bounded() {
+    let mut log = TestCluster::with_nodes(3);
     let kept = |number: usize| {
-        let id = (number / REQUEST_KEYS_OF_ONE_MAX).to_string();
+        let id = (number / REQUEST_KEYS_PER_PRINCIPAL_MAX).to_string();
         let role = Role::Operator;
         Request {
             actor: Principal::Token { id, role },
@@ -106,19 +106,19 @@ fn keys_are_remembered_as_far_as_there_is_room() {
         }
     };
     log.state.requests = (1..REQUEST_KEYS_MAX).map(kept).collect();
-    let mut full = log.again();
-    entered(&mut log, &create()).unwrap();
+    let mut full = log.fork();
+    apply_submission(&mut log, &create()).unwrap();
     full.state.requests.insert(kept(0));
     let limit = REQUEST_KEYS_MAX;
     let refused = Err(Refusal::RequestTableFull { limit });
-    assert_eq!(entered(&mut full, &create()), refused);
+    assert_eq!(apply_submission(&mut full, &create()), refused);
 }
 
 /// The CLI always sends an idempotency key. If one token could fill the table, no operator could
 /// pause a plan.
 #[test]
-fn one_principal_has_a_share_of_the_keys_and_what_stops_a_plan_passes_without() {
-    let mut log = Log::rolling(3, Strategy::default());
+fn key_quota_is_per_principal_and_exempts_stops() {
+    let mut log = TestCluster::rolling(3, Strategy::default());
     let sent = |by: Principal, number: usize, command: Command| Submission {
         actor: by,
         request: Some(key(&number.to_string(), b"body")),
@@ -133,15 +133,18 @@ fn one_principal_has_a_share_of_the_keys_and_what_stops_a_plan_passes_without() 
         let node = name(1);
         Command::ClearDrift(ClearDrift { node })
     };
-    for number in 1..=REQUEST_KEYS_OF_ONE_MAX {
-        entered(&mut log, &sent(greedy(), number, clear())).unwrap();
+    for number in 1..=REQUEST_KEYS_PER_PRINCIPAL_MAX {
+        apply_submission(&mut log, &sent(greedy(), number, clear())).unwrap();
     }
-    let limit = REQUEST_KEYS_OF_ONE_MAX;
+    let limit = REQUEST_KEYS_PER_PRINCIPAL_MAX;
     let full = Err(Refusal::RequestTableFull { limit });
-    assert_eq!(entered(&mut log, &sent(greedy(), 0, clear())), full);
-    let again = entered(&mut log, &sent(greedy(), 1, clear()));
+    assert_eq!(
+        apply_submission(&mut log, &sent(greedy(), 0, clear())),
+        full
+    );
+    let again = apply_submission(&mut log, &sent(greedy(), 1, clear()));
     assert_eq!(again, Ok(Reply::Unchanged), "nothing was evicted");
-    entered(&mut log, &sent(operator(), 0, clear())).unwrap();
+    apply_submission(&mut log, &sent(operator(), 0, clear())).unwrap();
     let plan = PLAN;
     let nodes = None;
     for stops in [
@@ -155,14 +158,14 @@ fn one_principal_has_a_share_of_the_keys_and_what_stops_a_plan_passes_without() 
     ] {
         let shown = format!("{stops:?}");
         let kept = log.state.requests.len();
-        let stopped = entered(&mut log.again(), &sent(greedy(), 0, stops));
+        let stopped = apply_submission(&mut log.fork(), &sent(greedy(), 0, stops));
         assert!(stopped.is_ok(), "{shown}: {stopped:?}");
         assert_eq!(log.state.requests.len(), kept);
     }
 }
 
 #[test]
-fn tokens_are_as_many_as_there_is_room_for_and_dead_ones_make_some() {
+fn token_limit_evicts_revoked_and_expired_tokens() {
     let token = |number: usize, grants| Token {
         made: None,
         ended: None,
@@ -182,26 +185,26 @@ fn tokens_are_as_many_as_there_is_room_for_and_dead_ones_make_some() {
             key: None,
         })
     };
-    let mut log = Log::of(1);
+    let mut log = TestCluster::with_nodes(1);
     let viewer = Permission::Role(Role::Viewer);
     log.state.tokens = (1..TOKENS_MAX)
         .map(|number| token(number, viewer))
         .collect();
-    log.again().order(another()).unwrap();
+    log.fork().apply_as_operator(another()).unwrap();
     let limit = TOKENS_MAX;
     let full = Err(Refusal::TooManyTokens { limit });
     log.state.tokens.insert(token(0, Permission::Join));
-    assert_eq!(log.again().order(another()), full);
-    let mut revoked = log.again();
+    assert_eq!(log.fork().apply_as_operator(another()), full);
+    let mut revoked = log.fork();
     let id = "7".to_owned();
     revoked
-        .order(Command::RevokeToken(RevokeToken { id }))
+        .apply_as_operator(Command::RevokeToken(RevokeToken { id }))
         .unwrap();
-    revoked.order(another()).unwrap();
+    revoked.apply_as_operator(another()).unwrap();
     assert!(!revoked.state.tokens.contains_key("7"));
     assert_eq!(revoked.state.tokens.len(), TOKENS_MAX);
     log.wall_ms = WALL + 1;
-    log.order(another()).unwrap();
+    log.apply_as_operator(another()).unwrap();
     assert_eq!(
         log.state.tokens.len(),
         TOKENS_MAX,
@@ -210,31 +213,37 @@ fn tokens_are_as_many_as_there_is_room_for_and_dead_ones_make_some() {
 }
 
 #[test]
-fn nothing_is_admitted_before_its_term_is_open_its_cluster_formed_and_its_version_raised() {
-    let mut log = Log::of(3);
+fn entry_requires_open_term_formed_cluster_and_version() {
+    let mut log = TestCluster::with_nodes(3);
     let mut told = create();
     told.reason = Some("x".repeat(REASON_LENGTH_MAX));
-    entered(&mut log.again(), &told).unwrap();
+    apply_submission(&mut log.fork(), &told).unwrap();
     told.reason = Some("x".repeat(REASON_LENGTH_MAX + 1));
     let limit = REASON_LENGTH_MAX;
     let too_long = Err(Refusal::ReasonTooLong { limit });
-    assert_eq!(entered(&mut log, &told), too_long);
-    let mut old = log.again();
+    assert_eq!(apply_submission(&mut log, &told), too_long);
+    let mut old = log.fork();
     old.state.head.version = Cluster(0);
-    let refused = entered(&mut old, &create());
+    let refused = apply_submission(&mut old, &create());
     assert!(matches!(refused, Err(Refusal::ClusterVersion { .. })));
     log.state.head.version = Cluster(2);
-    entered(&mut log.again(), &create()).unwrap();
+    apply_submission(&mut log.fork(), &create()).unwrap();
     log.term += 1;
-    assert_eq!(entered(&mut log, &create()), Err(Refusal::TermNotOpen));
-    log.lead(Command::OpenTerm(OpenTerm { idle_ms: None }));
+    assert_eq!(
+        apply_submission(&mut log, &create()),
+        Err(Refusal::TermNotOpen)
+    );
+    log.apply_as_leader(Command::OpenTerm(OpenTerm { idle_ms: None }));
     log.state.head.cluster = None;
-    assert_eq!(entered(&mut log, &create()), Err(Refusal::NotFormed));
+    assert_eq!(
+        apply_submission(&mut log, &create()),
+        Err(Refusal::NotFormed)
+    );
 }
 
 #[test]
-fn a_term_is_entered_with_its_leader_by_whatever_entry_comes_first() {
-    let mut log = Log::of(3);
+fn first_entry_of_term_records_leader() {
+    let mut log = TestCluster::with_nodes(3);
     let position = |index, term, leader| Position {
         index,
         term,
@@ -258,12 +267,12 @@ fn a_term_is_entered_with_its_leader_by_whatever_entry_comes_first() {
 }
 
 #[test]
-fn every_record_is_counted() {
-    let mut log = Log::of(3);
+fn journal_counts_every_fact() {
+    let mut log = TestCluster::with_nodes(3);
     let before = log.state.head.journal.count;
-    entered(&mut log, &create()).unwrap();
+    apply_submission(&mut log, &create()).unwrap();
     assert_eq!(log.state.head.journal.count, before + 1);
-    log.order(execute()).unwrap();
+    log.apply_as_operator(execute()).unwrap();
     let recorded = log.facts.len() as u64;
     assert_eq!(log.state.head.journal.count, before + 1 + recorded);
 }
@@ -271,16 +280,16 @@ fn every_record_is_counted() {
 /// Entries that were queued together share one `RUN_STEP_MAX`, and `run_ms` is an entry's part of
 /// it.
 #[test]
-fn run_advances_by_what_the_entry_says_and_one_step_at_most() {
+fn run_time_step_is_capped() {
     let passed = |elapsed_ms, run_ms| {
-        let mut log = Log::of(1);
+        let mut log = TestCluster::with_nodes(1);
         let before_ms = log.state.run_ms();
         let told = Submission {
             elapsed_ms,
             run_ms,
             ..create()
         };
-        let _ = entered(&mut log, &told);
+        let _ = apply_submission(&mut log, &told);
         log.state.run_ms() - before_ms
     };
     assert_eq!(passed(900, None), 900);
@@ -293,8 +302,8 @@ fn run_advances_by_what_the_entry_says_and_one_step_at_most() {
 /// If ticks were due every second and the leader applied nothing for a minute, it had lost its
 /// quorum.
 #[test]
-fn silence_is_a_loss_only_while_ticks_were_due() {
-    let after = |mut log: Log| {
+fn gap_is_quorum_loss_only_if_ticks_were_due() {
+    let after = |mut log: TestCluster| {
         let tick = Submission {
             elapsed_ms: 60_000,
             actor: Principal::Member {
@@ -304,7 +313,7 @@ fn silence_is_a_loss_only_while_ticks_were_due() {
             command: Command::Tick(Tick { previous_ms: 1 }),
             ..create()
         };
-        entered(&mut log, &tick).unwrap();
+        apply_submission(&mut log, &tick).unwrap();
         let remembered = matches!(
             log.status(),
             Status::Paused {
@@ -315,25 +324,25 @@ fn silence_is_a_loss_only_while_ticks_were_due() {
         remembered || log.plan().notice_until_run_ms.is_some()
     };
     let paused = |works: bool| {
-        let mut log = Log::rolling(3, Strategy::default());
+        let mut log = TestCluster::rolling(3, Strategy::default());
         if works {
-            log.works(2);
+            log.start_update(2);
         }
-        log.order(Command::PausePlan(PausePlan { plan: PLAN }))
+        log.apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
             .unwrap();
         log
     };
-    assert!(after(Log::rolling(3, Strategy::default())));
+    assert!(after(TestCluster::rolling(3, Strategy::default())));
     assert!(!after(paused(false)));
     assert!(after(paused(true)));
 }
 
 #[test]
-fn an_impossible_state_pauses_its_plan_and_is_told() {
-    let mut log = Log::rolling(3, Strategy::default());
+fn internal_error_pauses_plan_and_raises_alarm() {
+    let mut log = TestCluster::rolling(3, Strategy::default());
     log.progress(2).rollback_target = None;
     let grant = log.grant(2, Purpose::Update, &[]);
-    let refused = log.member_says(1, grant);
+    let refused = log.apply_as_member(1, grant);
     assert!(matches!(refused, Err(Refusal::Internal { .. })));
     assert!(matches!(log.status(), Status::Paused { .. }));
     assert!(matches!(
@@ -343,31 +352,31 @@ fn an_impossible_state_pauses_its_plan_and_is_told() {
 }
 
 #[test]
-fn what_must_hold_of_a_state_is_noticed_where_it_does_not() {
+fn consistency_check_detects_each_violation() {
     let granted = || {
-        let mut log = Log::rolling(3, Strategy::default());
-        log.lead(log.grant(2, Purpose::Update, &[]));
+        let mut log = TestCluster::rolling(3, Strategy::default());
+        log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
         log
     };
     let node = || name(2);
-    let spoiled = |spoil: &dyn Fn(&mut Log)| {
+    let violations_after = |corrupt: &dyn Fn(&mut TestCluster)| {
         let mut log = granted();
-        spoil(&mut log);
+        corrupt(&mut log);
         check(&log.state)
     };
-    assert_eq!(spoiled(&|_| {}), []);
-    let apart = spoiled(&|log| log.node(2).generation.number += 1);
+    assert_eq!(violations_after(&|_| {}), []);
+    let apart = violations_after(&|log| log.node(2).generation.number += 1);
     assert_eq!(apart, [Violation::GenerationApart { node: node() }]);
-    let without_slot = spoiled(&|log| log.node(2).slot = None);
+    let without_slot = violations_after(&|log| log.node(2).slot = None);
     assert_eq!(without_slot, [Violation::GrantWithoutSlot { node: node() }]);
-    let permitted = spoiled(&|log| log.permit(2, PermitKind::Drain).map(drop).unwrap());
+    let permitted = violations_after(&|log| log.permit(2, PermitKind::Drain).map(drop).unwrap());
     assert_eq!(permitted, []);
-    let nowhere = spoiled(&|log| {
+    let nowhere = violations_after(&|log| {
         log.permit(2, PermitKind::Drain).unwrap();
-        log.node(2).open[0].generation.number += 1;
+        log.node(2).open_permits[0].generation.number += 1;
     });
     assert_eq!(nowhere, [Violation::PermitFromNowhere { node: node() }]);
-    let over = spoiled(&|log| {
+    let over = violations_after(&|log| {
         let slot = log.node(2).slot.clone();
         log.node(3).slot = slot;
     });
@@ -375,15 +384,18 @@ fn what_must_hold_of_a_state_is_noticed_where_it_does_not() {
     assert_eq!(over, [Violation::OverBudget { held, allowed }]);
     let no_turn = Violation::PausedBackWithoutTurn { plan: PLAN };
     assert_eq!(
-        spoiled(&|log| log.plan().status = Status::RollingBack),
+        violations_after(&|log| log.plan().status = Status::RollingBack),
         [no_turn]
     );
     let (of, quorum_lost) = (Direction::Forward, false);
     let paused = Status::Paused { of, quorum_lost };
-    assert_eq!(spoiled(&|log| log.plan().status = paused.clone()), []);
-    let mixed = spoiled(&|log| log.plan().status = Status::Completed);
+    assert_eq!(
+        violations_after(&|log| log.plan().status = paused.clone()),
+        []
+    );
+    let mixed = violations_after(&|log| log.plan().status = Status::Completed);
     assert_eq!(mixed.len(), 3, "none is updated");
-    let done = spoiled(&|log| {
+    let done = violations_after(&|log| {
         log.plan().status = Status::Completed;
         for number in 1..=3 {
             log.progress(number).status = progress::Status::Updated;
@@ -393,19 +405,20 @@ fn what_must_hold_of_a_state_is_noticed_where_it_does_not() {
 }
 
 #[test]
-fn a_change_of_status_is_recorded_with_its_reason() {
-    let mut log = Log::rolling(3, Strategy::default());
+fn status_change_is_journaled_with_reason() {
+    let mut log = TestCluster::rolling(3, Strategy::default());
     let (plan, node) = (PLAN, name(2));
-    log.order(Command::PausePlan(PausePlan { plan })).unwrap();
-    let told = |log: &Log| match &log.facts[..] {
+    log.apply_as_operator(Command::PausePlan(PausePlan { plan }))
+        .unwrap();
+    let told = |log: &TestCluster| match &log.facts[..] {
         [Fact::PlanStatus { from, to, .. }] => Some((from.clone(), to.clone())),
         _ => None,
     };
     let change = ("InProgress".to_owned(), "Paused".to_owned());
     assert_eq!(told(&log), Some(change));
-    log.order(Command::SkipNode(SkipNode { plan, node }))
+    log.apply_as_operator(Command::SkipNode(SkipNode { plan, node }))
         .unwrap();
-    let reasons = |log: &Log| -> Vec<Option<String>> {
+    let reasons = |log: &TestCluster| -> Vec<Option<String>> {
         let reason = |fact: &Fact| match fact {
             Fact::NodeStatus { detail, .. } => Some(detail.clone()),
             _ => None,
@@ -417,11 +430,11 @@ fn a_change_of_status_is_recorded_with_its_reason() {
 
 /// The rollback's deadline counts from the failure that began it.
 #[test]
-fn a_node_that_is_being_taken_back_turns_its_plan_once() {
-    let mut log = Log::rolling(3, Strategy::default());
+fn repeated_failure_does_not_restart_rollback_deadline() {
+    let mut log = TestCluster::rolling(3, Strategy::default());
     log.update(2);
     let class = Class::HealthGateFailed;
-    log.lead(Command::FailNode(FailNode {
+    log.apply_as_leader(Command::FailNode(FailNode {
         plan: PLAN,
         node: name(2),
         after: log.generation(2),
@@ -431,15 +444,15 @@ fn a_node_that_is_being_taken_back_turns_its_plan_once() {
     }));
     let failed = |fact: &Fact| matches!(fact, Fact::NodeStatus { class: Some(of), detail: Some(_), .. } if *of == class);
     assert!(log.facts.iter().any(failed));
-    assert_eq!(log.scope(), Some(Scope::Nodes([name(2)].into())));
+    assert_eq!(log.rollback_scope(), Some(Scope::Nodes([name(2)].into())));
     log.node(2).database = Database {
         healthy: false,
         ..log.node(2).database.clone()
     };
     log.state.head.clock.run_ms += 5_000;
-    log.lead(Command::Tick(Tick { previous_ms: 1 }));
+    log.apply_as_leader(Command::Tick(Tick { previous_ms: 1 }));
     assert_eq!(
-        log.plan().turn.as_ref().map(|turn| turn.since_run_ms),
+        log.plan().rollback.as_ref().map(|turn| turn.since_run_ms),
         Some(0)
     );
 }

@@ -3,7 +3,7 @@
 
 use crate::base::ids::MemberId;
 use crate::fleet::intent::{Goal, PermitKind};
-use crate::fleet::observation::Answer;
+use crate::fleet::observation::IntentResult;
 use crate::plans::gates::Gate;
 use crate::plans::plan::Scope;
 use crate::plans::progress::Status;
@@ -12,23 +12,23 @@ use crate::state_machine::commands::{
     Command, Grant, PausePlan, Purpose, RevertNode, RollBackPlan,
 };
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::test_log::{Log, PLAN, healthy, name, new, updated};
+use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new, updated};
 
 const UPDATE: Purpose = Purpose::Update;
 const MARKED: Purpose = Purpose::Rollback { marked: true };
 const UNMARKED: Purpose = Purpose::Rollback { marked: false };
 
-fn rolling(nodes: u64) -> Log {
-    Log::rolling(nodes, Strategy::default())
+fn rolling(nodes: u64) -> TestCluster {
+    TestCluster::rolling(nodes, Strategy::default())
 }
 
 #[test]
-fn a_take_rests_on_the_newest_and_comes_from_the_leader() {
+fn grant_requires_leader_and_current_revision_and_generation() {
     let mut log = rolling(3);
     let Command::Grant(grant) = log.grant(2, UPDATE, &[]) else {
         panic!("expected a grant");
     };
-    let other = log.refuses(2, Command::Grant(grant.clone()));
+    let other = log.rejection(2, Command::Grant(grant.clone()));
     assert_eq!(other, Some(Refusal::NotTheLeader));
     let revision = grant.revision + 1;
     let revised = Grant {
@@ -42,48 +42,51 @@ fn a_take_rests_on_the_newest_and_comes_from_the_leader() {
         ..grant.clone()
     };
     assert!(log.is_stale(Command::Grant(later)));
-    log.lead(Command::Grant(grant));
+    log.apply_as_leader(Command::Grant(grant));
     assert!(log.holds_slot(2));
-    assert_eq!(log.stands(2), "Granted");
-    let slot = |log: &mut Log| log.node(2).slot.as_ref().map(|slot| slot.was_healthy);
+    assert_eq!(log.node_status(2), "Granted");
+    let slot = |log: &mut TestCluster| log.node(2).slot.as_ref().map(|slot| slot.was_healthy);
     assert_eq!(slot(&mut log), Some(true));
     let mut log = rolling(3);
-    log.lead(log.grant(2, UPDATE, &[2]));
+    log.apply_as_leader(log.grant(2, UPDATE, &[2]));
     assert_eq!(slot(&mut log), Some(false));
 }
 
 #[test]
-fn an_update_is_taken_of_a_staged_node_of_a_plan_that_goes_forward() {
-    let staging = Log::staging(3, Strategy::default());
+fn update_grant_requires_staged_node_and_running_plan() {
+    let staging = TestCluster::staging(3, Strategy::default());
     assert!(staging.is_stale(staging.grant(2, UPDATE, &[])));
     let mut one_stages = rolling(3);
     one_stages.progress(3).status = Status::Staging;
     assert!(one_stages.is_stale(one_stages.grant(2, UPDATE, &[])));
     let mut paused = rolling(3);
     paused
-        .order(Command::PausePlan(PausePlan { plan: PLAN }))
+        .apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
         .unwrap();
     assert!(paused.is_stale(paused.grant(2, UPDATE, &[])));
     let mut done = rolling(3);
     done.update(2);
     assert!(done.is_stale(done.grant(2, UPDATE, &[])));
-    let mut at_work = rolling(3);
-    at_work.works(2);
-    assert!(at_work.is_stale(at_work.grant(2, UPDATE, &[])));
+    let mut in_progress = rolling(3);
+    in_progress.start_update(2);
+    assert!(in_progress.is_stale(in_progress.grant(2, UPDATE, &[])));
 }
 
 #[test]
-fn an_update_needs_a_free_slot_and_evidence_of_every_other_node() {
+fn update_grant_requires_free_slot_and_full_evidence() {
     let mut granted = rolling(5);
-    granted.lead(granted.grant(2, UPDATE, &[]));
+    granted.apply_as_leader(granted.grant(2, UPDATE, &[]));
     assert_eq!(
-        granted.shut(granted.grant(3, UPDATE, &[])),
+        granted.blocking_gate(granted.grant(3, UPDATE, &[])),
         Some(Gate::Slot)
     );
     // A node's own slot does not block it, so a grant that never started can be repeated.
-    assert_eq!(granted.refuses(1, granted.grant(2, UPDATE, &[])), None);
+    assert_eq!(granted.rejection(1, granted.grant(2, UPDATE, &[])), None);
     let log = rolling(5);
-    assert_eq!(log.shut(log.grant(2, UPDATE, &[5])), Some(Gate::Outsiders));
+    assert_eq!(
+        log.blocking_gate(log.grant(2, UPDATE, &[5])),
+        Some(Gate::Outsiders)
+    );
     let unseen = |mut grant: Command| {
         if let Command::Grant(grant) = &mut grant {
             grant.evidence.pop();
@@ -91,32 +94,35 @@ fn an_update_needs_a_free_slot_and_evidence_of_every_other_node() {
         grant
     };
     let grant = unseen(log.grant(2, UPDATE, &[]));
-    assert_eq!(log.shut(grant), Some(Gate::Outsiders));
+    assert_eq!(log.blocking_gate(grant), Some(Gate::Outsiders));
     // Unhealthy nodes of the plan do not block each other, but `min_available` still applies.
-    assert_eq!(log.refuses(1, log.grant(2, UPDATE, &[2, 5])), None);
+    assert_eq!(log.rejection(1, log.grant(2, UPDATE, &[2, 5])), None);
     let few = log.grant(2, UPDATE, &[2, 4, 5]);
-    assert_eq!(log.shut(few), Some(Gate::Databases));
+    assert_eq!(log.blocking_gate(few), Some(Gate::Databases));
     let mut skipped = rolling(5);
     let reason = String::new();
     skipped.progress(5).status = Status::Skipped { reason };
-    assert_eq!(skipped.refuses(1, skipped.grant(2, UPDATE, &[5])), None);
+    assert_eq!(skipped.rejection(1, skipped.grant(2, UPDATE, &[5])), None);
     let grant = unseen(skipped.grant(2, UPDATE, &[]));
-    assert_eq!(skipped.refuses(1, grant), None);
+    assert_eq!(skipped.rejection(1, grant), None);
 }
 
 #[test]
-fn the_leaders_node_is_taken_after_a_handoff_that_failed_or_where_nobody_else_could_lead() {
+fn leader_grant_requires_failed_handoff_or_single_voter() {
     let mut log = rolling(3);
-    assert_eq!(log.shut(log.grant(1, UPDATE, &[])), Some(Gate::Handoff));
+    assert_eq!(
+        log.blocking_gate(log.grant(1, UPDATE, &[])),
+        Some(Gate::Handoff)
+    );
     log.state.head.term.handoff_failed = true;
-    assert_eq!(log.refuses(1, log.grant(1, UPDATE, &[])), None);
+    assert_eq!(log.rejection(1, log.grant(1, UPDATE, &[])), None);
     let mut alone = rolling(3);
     alone.state.head.membership.voters = [MemberId(1)].into();
-    assert_eq!(alone.refuses(1, alone.grant(1, UPDATE, &[])), None);
+    assert_eq!(alone.rejection(1, alone.grant(1, UPDATE, &[])), None);
 }
 
 #[test]
-fn back_goes_what_the_turn_names() {
+fn rollback_grant_requires_node_in_rollback_scope() {
     let mut log = rolling(3);
     log.update(2);
     log.update(3);
@@ -124,16 +130,16 @@ fn back_goes_what_the_turn_names() {
         log.is_stale(log.grant(2, UNMARKED, &[])),
         "the plan is not rolling back"
     );
-    log.order(rollback()).unwrap();
-    assert_eq!(log.refuses(1, log.grant(2, UNMARKED, &[])), None);
+    log.apply_as_operator(rollback()).unwrap();
+    assert_eq!(log.rejection(1, log.grant(2, UNMARKED, &[])), None);
     assert!(
         log.is_stale(log.grant(1, UNMARKED, &[])),
         "it was never updated"
     );
     let only = Scope::Nodes([name(3)].into());
-    log.plan().turn.as_mut().unwrap().scope = only;
+    log.plan().rollback.as_mut().unwrap().scope = only;
     assert!(log.is_stale(log.grant(2, UNMARKED, &[])));
-    assert_eq!(log.refuses(1, log.grant(3, UNMARKED, &[])), None);
+    assert_eq!(log.rejection(1, log.grant(3, UNMARKED, &[])), None);
 }
 
 fn rollback() -> Command {
@@ -145,26 +151,35 @@ fn rollback() -> Command {
 }
 
 #[test]
-fn only_a_node_seen_unhealthy_goes_back_without_a_free_slot() {
+fn only_unhealthy_node_rolls_back_without_free_slot() {
     let mut log = rolling(3);
     log.update(2);
-    log.works(3);
-    log.order(rollback()).unwrap();
-    assert_eq!(log.shut(log.grant(2, UNMARKED, &[])), Some(Gate::Slot));
-    assert_eq!(log.shut(log.grant(2, UNMARKED, &[2])), Some(Gate::Slot));
-    assert_eq!(log.shut(log.grant(2, MARKED, &[])), Some(Gate::Slot));
-    assert_eq!(log.refuses(1, log.grant(2, MARKED, &[2])), None);
-    assert_eq!(log.refuses(1, log.grant(3, UNMARKED, &[])), None);
+    log.start_update(3);
+    log.apply_as_operator(rollback()).unwrap();
+    assert_eq!(
+        log.blocking_gate(log.grant(2, UNMARKED, &[])),
+        Some(Gate::Slot)
+    );
+    assert_eq!(
+        log.blocking_gate(log.grant(2, UNMARKED, &[2])),
+        Some(Gate::Slot)
+    );
+    assert_eq!(
+        log.blocking_gate(log.grant(2, MARKED, &[])),
+        Some(Gate::Slot)
+    );
+    assert_eq!(log.rejection(1, log.grant(2, MARKED, &[2])), None);
+    assert_eq!(log.rejection(1, log.grant(3, UNMARKED, &[])), None);
     let mut free = rolling(3);
     free.update(2);
-    free.order(rollback()).unwrap();
+    free.apply_as_operator(rollback()).unwrap();
     let few = free.grant(2, UNMARKED, &[1, 3]);
-    assert_eq!(free.shut(few), Some(Gate::Databases));
+    assert_eq!(free.blocking_gate(few), Some(Gate::Databases));
 }
 
 #[test]
-fn what_was_taken_and_is_not_past_its_boundary_is_stood_down_by_the_leader() {
-    let revert = |log: &Log| {
+fn leader_reverts_only_before_commit_point() {
+    let revert = |log: &TestCluster| {
         Command::RevertNode(RevertNode {
             node: name(2),
             after: log.generation(2),
@@ -172,40 +187,40 @@ fn what_was_taken_and_is_not_past_its_boundary_is_stood_down_by_the_leader() {
     };
     let mut log = rolling(3);
     assert!(log.is_stale(revert(&log)), "it only staged");
-    log.lead(log.grant(2, UPDATE, &[]));
-    assert_eq!(log.refuses(2, revert(&log)), Some(Refusal::NotTheLeader));
+    log.apply_as_leader(log.grant(2, UPDATE, &[]));
+    assert_eq!(log.rejection(2, revert(&log)), Some(Refusal::NotTheLeader));
     let after = log.generation(2).next();
     let node = name(2);
     assert!(log.is_stale(Command::RevertNode(RevertNode { node, after })));
-    let mut answered = log.again();
+    let mut answered = log.fork();
     let reason = "no permit".to_owned();
     answered
-        .answer(2, Answer::Returned { reason }, false)
+        .answer(2, IntentResult::Returned { reason }, false)
         .unwrap();
     assert!(answered.is_stale(revert(&answered)));
     log.permit(2, PermitKind::Drain).unwrap();
-    let mut at_work = log.again();
-    at_work.permit(2, PermitKind::Restart).unwrap();
-    assert!(at_work.is_stale(revert(&at_work)));
-    log.lead(revert(&log));
+    let mut in_progress = log.fork();
+    in_progress.permit(2, PermitKind::Restart).unwrap();
+    assert!(in_progress.is_stale(revert(&in_progress)));
+    log.apply_as_leader(revert(&log));
     let intent = log.node(2).intent.clone().unwrap();
     assert_eq!((intent.goal, intent.granted), (Goal::Revert, None));
 }
 
 #[test]
-fn an_answer_of_the_newest_generation_ends_the_take() {
+fn successful_answer_frees_slot() {
     let mut log = rolling(3);
-    log.works(2);
+    log.start_update(2);
     log.node(2).database = healthy(new());
     log.answer(2, updated(), true).unwrap();
-    assert_eq!(log.stands(2), "Updated");
+    assert_eq!(log.node_status(2), "Updated");
     assert!(!log.holds_slot(2));
 }
 
 #[test]
-fn a_zone_is_taken_when_the_one_before_is_updated_and_an_unhealthy_node_outranks_that() {
+fn zone_order_applies_unless_node_is_unhealthy() {
     let order = Order::Zone;
-    let mut log = Log::rolling(
+    let mut log = TestCluster::rolling(
         3,
         Strategy {
             order,
@@ -218,8 +233,8 @@ fn a_zone_is_taken_when_the_one_before_is_updated_and_an_unhealthy_node_outranks
     log.state.head.term.handoff_failed = true;
     log.update(3);
     let wave = Some(Gate::PreviousWave);
-    assert_eq!(log.shut(log.grant(2, UPDATE, &[])), wave);
-    assert_eq!(log.refuses(1, log.grant(2, UPDATE, &[2])), None);
+    assert_eq!(log.blocking_gate(log.grant(2, UPDATE, &[])), wave);
+    assert_eq!(log.rejection(1, log.grant(2, UPDATE, &[2])), None);
     log.update(1);
-    assert_eq!(log.refuses(1, log.grant(2, UPDATE, &[])), None);
+    assert_eq!(log.rejection(1, log.grant(2, UPDATE, &[])), None);
 }

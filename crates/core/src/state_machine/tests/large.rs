@@ -10,15 +10,15 @@ use crate::plans::strategy::Strategy;
 use crate::state_machine::commands::{Command, Purpose};
 use crate::state_machine::image;
 use crate::state_machine::table::encode;
-use crate::state_machine::test_log::{Log, PLAN, name};
+use crate::state_machine::test_log::{PLAN, TestCluster, name};
 
 type Store = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Writes the changed rows to `store` and returns the number of bytes written. Asserts that the
 /// store then holds exactly the state.
-fn write(log: &mut Log, store: &mut Store) -> usize {
+fn write(log: &mut TestCluster, store: &mut Store) -> usize {
     let mut bytes = 0;
-    for (key, value) in image::changed(&mut log.state).unwrap() {
+    for (key, value) in image::take_changed_rows(&mut log.state).unwrap() {
         bytes += value.as_ref().map_or(0, Vec::len);
         match value {
             Some(value) => store.insert(key, value),
@@ -29,7 +29,7 @@ fn write(log: &mut Log, store: &mut Store) -> usize {
         store
             .clone()
             .into_iter()
-            .eq(image::all(&log.state).unwrap())
+            .eq(image::all_rows(&log.state).unwrap())
     );
     let read = image::restore(store.clone().into_iter().rev()).unwrap();
     assert!(read == log.state);
@@ -38,8 +38,8 @@ fn write(log: &mut Log, store: &mut Store) -> usize {
 }
 
 #[test]
-fn a_step_of_one_node_does_not_write_the_others() {
-    let (mut log, mut store) = (Log::rolling(60, Strategy::default()), Store::new());
+fn node_update_does_not_rewrite_other_nodes() {
+    let (mut log, mut store) = (TestCluster::rolling(60, Strategy::default()), Store::new());
     write(&mut log, &mut store);
     log.update(2);
     assert!(write(&mut log, &mut store) < 5_000);
@@ -50,7 +50,7 @@ fn a_step_of_one_node_does_not_write_the_others() {
         format!("plan/{:020}", PLAN.0).into(),
         encode(&log.state.plans[&PLAN]).unwrap(),
     );
-    let mut earlier = log.again();
+    let mut earlier = log.fork();
     earlier.state = image::restore(whole.clone().into_iter()).unwrap();
     earlier.update(3);
     write(&mut earlier, &mut whole);
@@ -64,27 +64,35 @@ fn a_step_of_one_node_does_not_write_the_others() {
 }
 
 #[test]
-fn evidence_in_short_opens_no_gate_that_the_whole_of_it_would_not() {
-    let mut log = Log::rolling(20, Strategy::default());
-    let short = |log: &Log, sick: &[u64], unheard: u64| {
-        let Command::Grant(mut grant) = log.grant(2, Purpose::Update, sick) else {
+fn compact_evidence_is_as_strict_as_full_evidence() {
+    let mut log = TestCluster::rolling(20, Strategy::default());
+    let compact_grant = |log: &TestCluster, unhealthy: &[u64], unreachable_node: u64| {
+        let Command::Grant(mut grant) = log.grant(2, Purpose::Update, unhealthy) else {
             unreachable!("it is a grant");
         };
-        grant.evidence.retain(|seen| seen.node != name(unheard));
+        grant
+            .evidence
+            .retain(|seen| seen.node != name(unreachable_node));
         grant.others =
-            OthersHealthy::out_of(&mut grant.evidence, &grant.node, log.state.nodes.keys());
-        assert_eq!(grant.evidence.len(), 1 + sick.len());
+            OthersHealthy::summarize(&mut grant.evidence, &grant.node, log.state.nodes.keys());
+        assert_eq!(grant.evidence.len(), 1 + unhealthy.len());
         Command::Grant(grant)
     };
-    let well = short(&log, &[], 0);
-    assert_eq!(log.refuses(1, well.clone()), None);
-    assert_eq!(log.shut(short(&log, &[7], 0)), Some(Gate::Outsiders));
-    assert_eq!(log.shut(short(&log, &[], 7)), Some(Gate::Outsiders));
+    let all_healthy = compact_grant(&log, &[], 0);
+    assert_eq!(log.rejection(1, all_healthy.clone()), None);
+    assert_eq!(
+        log.blocking_gate(compact_grant(&log, &[7], 0)),
+        Some(Gate::Outsiders)
+    );
+    assert_eq!(
+        log.blocking_gate(compact_grant(&log, &[], 7)),
+        Some(Gate::Outsiders)
+    );
     // The node count is unchanged, but the evidence does not cover the new node.
     let gone = log.state.nodes.remove(&name(20)).unwrap();
     log.state.nodes.insert(Node {
         name: name(21),
         ..gone
     });
-    assert_eq!(log.shut(well), Some(Gate::Databases));
+    assert_eq!(log.blocking_gate(all_healthy), Some(Gate::Databases));
 }

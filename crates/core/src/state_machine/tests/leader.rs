@@ -4,7 +4,7 @@
 use crate::base::failure::Class;
 use crate::base::ids::MemberId;
 use crate::base::limits::HANDOFF_TRIES_MAX;
-use crate::fleet::observation::{Answer, Database};
+use crate::fleet::observation::{Database, IntentResult};
 use crate::journal::fact::Fact;
 use crate::plans::plan::{Direction, Scope, Status};
 use crate::plans::progress;
@@ -13,19 +13,19 @@ use crate::plans::strategy::{
     OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Strategy,
 };
 use crate::state_machine::commands::{
-    CancelPlan, Command, FailHandoff, FailNode, GiveUpNode, LoseQuorum, PausePlan, Purpose,
-    ResumePlan, RollBackPlan, SkipNode, Tick,
+    CancelPlan, Command, FailNode, HandleUnreachable, PausePlan, Purpose, RecordHandoffFailure,
+    RecordQuorumLoss, ResumePlan, RollBackPlan, SkipNode, Tick,
 };
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::test_log::{Log, PLAN, healthy, name, new, old, updated};
+use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new, old, updated};
 
 const TICK: Command = Command::Tick(Tick { previous_ms: 1 });
 
-fn rolling(strategy: Strategy) -> Log {
-    Log::rolling(3, strategy)
+fn rolling(strategy: Strategy) -> TestCluster {
+    TestCluster::rolling(3, strategy)
 }
 
-fn fail(log: &Log, number: u64) -> Command {
+fn fail(log: &TestCluster, number: u64) -> Command {
     Command::FailNode(FailNode {
         plan: PLAN,
         node: name(number),
@@ -39,9 +39,9 @@ fn fail(log: &Log, number: u64) -> Command {
 /// The leader timed out the wait for a restart permit, but the permit committed before that
 /// decision did (simulation seeds 526239 and 589666).
 #[test]
-fn a_node_that_moved_on_since_the_decision_is_not_called_failed() {
+fn failure_decision_is_stale_after_node_progresses() {
     let mut log = rolling(Strategy::default());
-    log.lead(log.grant(2, Purpose::Update, &[]));
+    log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
     let seen = log.progress(2).since_run_ms;
     let mut late = fail(&log, 2);
     for (moved_ms, stale) in [(1, true), (0, false)] {
@@ -52,22 +52,22 @@ fn a_node_that_moved_on_since_the_decision_is_not_called_failed() {
     }
 }
 
-fn give_up(log: &Log, number: u64) -> Command {
-    Command::GiveUpNode(GiveUpNode {
+fn give_up(log: &TestCluster, number: u64) -> Command {
+    Command::HandleUnreachable(HandleUnreachable {
         plan: PLAN,
         node: name(number),
         after: log.generation(number),
     })
 }
 
-fn lose() -> Command {
+fn lose_quorum() -> Command {
     let lost = vec![name(2), name(3)];
-    Command::LoseQuorum(LoseQuorum { plan: PLAN, lost })
+    Command::RecordQuorumLoss(RecordQuorumLoss { plan: PLAN, lost })
 }
 
-fn turn(log: &mut Log) {
+fn roll_back(log: &mut TestCluster) {
     let (plan, nodes) = (PLAN, None);
-    log.order(Command::RollBackPlan(RollBackPlan {
+    log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
         plan,
         nodes,
         data: Default::default(),
@@ -83,23 +83,23 @@ fn on_failure(on_node_failure: OnNodeFailure) -> Strategy {
 }
 
 #[test]
-fn what_the_leader_found_out_rests_on_the_newest_of_a_live_plan() {
+fn findings_require_leader_current_generation_and_active_plan() {
     let mut log = rolling(Strategy::default());
     log.update(2);
     let not_leading = Some(Refusal::NotTheLeader);
-    assert_eq!(log.refuses(2, fail(&log, 2)), not_leading);
-    assert_eq!(log.refuses(2, give_up(&log, 3)), not_leading);
-    assert_eq!(log.refuses(2, lose()), not_leading);
+    assert_eq!(log.rejection(2, fail(&log, 2)), not_leading);
+    assert_eq!(log.rejection(2, give_up(&log, 3)), not_leading);
+    assert_eq!(log.rejection(2, lose_quorum()), not_leading);
     let (for_two, for_three) = (fail(&log, 2), give_up(&log, 3));
-    let mut newer = log.again();
+    let mut newer = log.fork();
     for number in [2, 3] {
         newer.node(number).generation = newer.generation(number).next();
     }
     assert!(newer.is_stale(for_two.clone()) && newer.is_stale(for_three.clone()));
-    let mut over = log.again();
-    over.order(Command::CancelPlan(CancelPlan { plan: PLAN }))
+    let mut over = log.fork();
+    over.apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
         .unwrap();
-    for command in [for_two, for_three, lose()] {
+    for command in [for_two, for_three, lose_quorum()] {
         assert!(over.is_stale(command.clone()), "{command:?}");
     }
     assert!(log.is_stale(fail(&log, 3)), "the node has no grant yet");
@@ -110,9 +110,9 @@ fn what_the_leader_found_out_rests_on_the_newest_of_a_live_plan() {
 }
 
 #[test]
-fn an_unreachable_node_pauses_a_plan_that_goes_on_or_is_skipped() {
+fn unreachable_node_pauses_plan_or_is_skipped() {
     let mut log = rolling(Strategy::default());
-    log.lead(give_up(&log, 2));
+    log.apply_as_leader(give_up(&log, 2));
     assert!(matches!(
         log.status(),
         Status::Paused {
@@ -126,22 +126,22 @@ fn an_unreachable_node_pauses_a_plan_that_goes_on_or_is_skipped() {
         on_unreachable,
         ..Strategy::default()
     });
-    log.lead(give_up(&log, 2));
+    log.apply_as_leader(give_up(&log, 2));
     assert_eq!(
-        (log.stands(2).as_str(), log.status()),
+        (log.node_status(2).as_str(), log.status()),
         ("Skipped", Status::InProgress)
     );
 }
 
 #[test]
-fn a_loss_of_quorum_gives_notice_once_or_pauses_and_is_remembered_where_it_is_paused() {
+fn quorum_loss_gives_notice_once_or_pauses() {
     let mut log = rolling(Strategy::default());
-    log.lead(lose());
+    log.apply_as_leader(lose_quorum());
     let until = log.plan().notice_until_run_ms;
     assert_eq!(until, Some(log.plan().strategy.rollback_notice.0));
     assert!(matches!(log.facts[..], [Fact::QuorumLost { .. }]));
-    assert!(log.is_stale(lose()));
-    log.lead(Command::Tick(Tick {
+    assert!(log.is_stale(lose_quorum()));
+    log.apply_as_leader(Command::Tick(Tick {
         previous_ms: 60_000,
     }));
     assert!(log.facts.is_empty(), "it is the same loss");
@@ -150,7 +150,7 @@ fn a_loss_of_quorum_gives_notice_once_or_pauses_and_is_remembered_where_it_is_pa
         on_quorum_loss,
         ..Strategy::default()
     });
-    log.lead(lose());
+    log.apply_as_leader(lose_quorum());
     assert!(matches!(
         log.status(),
         Status::Paused {
@@ -159,9 +159,9 @@ fn a_loss_of_quorum_gives_notice_once_or_pauses_and_is_remembered_where_it_is_pa
         }
     ));
     let mut log = rolling(Strategy::default());
-    log.order(Command::PausePlan(PausePlan { plan: PLAN }))
+    log.apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
         .unwrap();
-    log.lead(lose());
+    log.apply_as_leader(lose_quorum());
     assert!(matches!(
         log.status(),
         Status::Paused {
@@ -172,23 +172,23 @@ fn a_loss_of_quorum_gives_notice_once_or_pauses_and_is_remembered_where_it_is_pa
     assert!(matches!(log.facts[..], [Fact::QuorumLost { .. }]));
     let mut log = rolling(Strategy::default());
     log.update(2);
-    turn(&mut log);
-    log.lead(lose());
+    roll_back(&mut log);
+    log.apply_as_leader(lose_quorum());
     assert_eq!((log.status(), log.facts.len()), (Status::RollingBack, 0));
 }
 
 /// Returns a copy of the cluster after a tick at run time `after_ms`.
-fn ticked(log: &Log, after_ms: u64) -> Log {
-    let mut log = log.again();
+fn ticked(log: &TestCluster, after_ms: u64) -> TestCluster {
+    let mut log = log.fork();
     log.state.head.clock.run_ms = after_ms;
-    log.lead(TICK);
+    log.apply_as_leader(TICK);
     log
 }
 
 #[test]
-fn a_plan_without_progress_is_paused_when_its_deadline_has_passed() {
+fn progress_deadline_pauses_plan() {
     let mut log = rolling(Strategy::default());
-    log.lead(log.grant(2, Purpose::Update, &[]));
+    log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
     let deadline = log.plan().strategy.progress_deadline.0;
     assert_eq!(ticked(&log, deadline).status(), Status::InProgress);
     let paused = ticked(&log, deadline + 1).status();
@@ -204,14 +204,14 @@ fn a_plan_without_progress_is_paused_when_its_deadline_has_passed() {
 /// If skipped nodes flap, another node can be granted and returned indefinitely. Only getting
 /// further than before counts as progress (simulation seed 1097666).
 #[test]
-fn a_node_taken_and_given_back_again_and_again_is_no_progress() {
+fn repeated_grant_and_return_is_not_progress() {
     let mut log = rolling(Strategy::default());
     let deadline = log.plan().strategy.progress_deadline.0;
     for run_ms in [10, 20, deadline] {
         log.state.head.clock.run_ms = run_ms;
-        log.lead(log.grant(2, Purpose::Update, &[]));
+        log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
         let reason = "a gate is shut".to_owned();
-        let back = Answer::Returned { reason };
+        let back = IntentResult::Returned { reason };
         log.answer(2, back, false).unwrap();
     }
     assert_eq!(ticked(&log, 10 + deadline).status(), Status::InProgress);
@@ -223,10 +223,10 @@ fn a_node_taken_and_given_back_again_and_again_is_no_progress() {
 }
 
 #[test]
-fn a_cancelled_plan_waits_for_a_host_in_hand_no_longer_than_a_rollback_may_take() {
+fn cancel_waits_for_host_until_rollback_deadline() {
     let mut log = rolling(Strategy::default());
-    log.works(2);
-    log.order(Command::CancelPlan(CancelPlan { plan: PLAN }))
+    log.start_update(2);
+    log.apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
         .unwrap();
     let deadline = log.plan().strategy.rollback_deadline.0;
     assert_eq!(ticked(&log, deadline).status(), Status::InProgress);
@@ -234,11 +234,11 @@ fn a_cancelled_plan_waits_for_a_host_in_hand_no_longer_than_a_rollback_may_take(
 }
 
 #[test]
-fn an_overdue_rollback_fails_and_names_what_is_not_back() {
+fn overdue_rollback_fails_and_names_remaining_nodes() {
     let mut log = rolling(Strategy::default());
     log.update(2);
     log.update(3);
-    turn(&mut log);
+    roll_back(&mut log);
     log.progress(3).status = progress::Status::RolledBack;
     let deadline = log.plan().strategy.rollback_deadline.0;
     assert_eq!(ticked(&log, deadline).status(), Status::RollingBack);
@@ -249,17 +249,17 @@ fn an_overdue_rollback_fails_and_names_what_is_not_back() {
 }
 
 #[test]
-fn a_handoff_has_failed_after_its_tries_or_where_nobody_can_lead() {
+fn handoff_fails_after_retries_or_without_candidate() {
     let failed = |target| {
-        Command::FailHandoff(FailHandoff {
+        Command::RecordHandoffFailure(RecordHandoffFailure {
             target,
             reason: "it did not answer".to_owned(),
         })
     };
     let mut log = rolling(Strategy::default());
-    assert_eq!(log.refuses(2, failed(None)), Some(Refusal::NotTheLeader));
+    assert_eq!(log.rejection(2, failed(None)), Some(Refusal::NotTheLeader));
     for tries in 1..=HANDOFF_TRIES_MAX {
-        log.lead(failed(Some(MemberId(2))));
+        log.apply_as_leader(failed(Some(MemberId(2))));
         let term = &log.state.head.term;
         assert_eq!(term.handoff_failed, tries == HANDOFF_TRIES_MAX);
     }
@@ -269,18 +269,18 @@ fn a_handoff_has_failed_after_its_tries_or_where_nobody_can_lead() {
         on_handoff_failure,
         ..Strategy::default()
     });
-    log.lead(failed(None));
+    log.apply_as_leader(failed(None));
     assert!(log.state.head.term.handoff_failed);
     assert!(matches!(log.status(), Status::Paused { .. }));
 }
 
 #[test]
-fn a_node_that_fails_turns_its_plan_as_far_as_the_strategy_says() {
+fn node_failure_follows_strategy() {
     let after = |strategy| {
         let mut log = rolling(on_failure(strategy));
         log.update(2);
-        log.lead(fail(&log, 2));
-        (log.status(), log.scope())
+        log.apply_as_leader(fail(&log, 2));
+        (log.status(), log.rollback_scope())
     };
     let only = Scope::Nodes([name(2)].into());
     let back = Status::RollingBack;
@@ -301,24 +301,24 @@ fn a_node_that_fails_turns_its_plan_as_far_as_the_strategy_says() {
 }
 
 #[test]
-fn a_failure_with_nothing_begun_ends_the_plan_and_one_in_a_paused_plan_waits() {
-    let mut log = Log::staging(3, Strategy::default());
-    log.lead(fail(&log, 2));
-    assert_eq!((log.status(), log.scope()), (Status::Failed, None));
+fn failure_ends_unstarted_plan_and_waits_if_paused() {
+    let mut log = TestCluster::staging(3, Strategy::default());
+    log.apply_as_leader(fail(&log, 2));
+    assert_eq!((log.status(), log.rollback_scope()), (Status::Failed, None));
     // A granted node may already have started its update.
     let mut granted = rolling(Strategy::default());
-    granted.lead(granted.grant(2, Purpose::Update, &[]));
-    granted.lead(fail(&granted, 2));
+    granted.apply_as_leader(granted.grant(2, Purpose::Update, &[]));
+    granted.apply_as_leader(fail(&granted, 2));
     assert_eq!(granted.status(), Status::RollingBack);
     let mut paused = rolling(Strategy::default());
     paused.update(2);
     paused
-        .order(Command::PausePlan(PausePlan { plan: PLAN }))
+        .apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
         .unwrap();
-    paused.lead(fail(&paused, 2));
+    paused.apply_as_leader(fail(&paused, 2));
     assert!(matches!(paused.status(), Status::Paused { .. }));
     paused
-        .order(Command::ResumePlan(ResumePlan {
+        .apply_as_operator(Command::ResumePlan(ResumePlan {
             plan: PLAN,
             direction: None,
         }))
@@ -327,8 +327,8 @@ fn a_failure_with_nothing_begun_ends_the_plan_and_one_in_a_paused_plan_waits() {
 }
 
 #[test]
-fn a_failed_node_counts_as_back_when_it_was_never_touched_and_serves() {
-    let failed = Answer::Failed {
+fn untouched_healthy_node_counts_as_rolled_back() {
+    let failed = IntentResult::Failed {
         step: Step::Draining,
         class: Class::DrainFailed,
         detail: "it does not drain".to_owned(),
@@ -336,14 +336,14 @@ fn a_failed_node_counts_as_back_when_it_was_never_touched_and_serves() {
     let after = |database: Database, permitted: bool| {
         let mut log = rolling(Strategy::default());
         log.update(3);
-        log.lead(log.grant(2, Purpose::Update, &[]));
+        log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
         if permitted {
             log.permit(2, crate::fleet::intent::PermitKind::Drain)
                 .unwrap();
         }
         log.node(2).database = database;
         log.answer(2, failed.clone(), permitted).unwrap();
-        (log.stands(2), log.status())
+        (log.node_status(2), log.status())
     };
     // The plan ends with another node on the new release.
     let back = ("RolledBack".to_owned(), Status::Failed);
@@ -370,19 +370,19 @@ fn a_failed_node_counts_as_back_when_it_was_never_touched_and_serves() {
 }
 
 #[test]
-fn a_plan_ends_when_no_host_has_it_in_hand() {
+fn plan_ends_when_no_node_is_in_progress() {
     let mut log = rolling(Strategy::default());
     log.update(2);
     log.update(3);
     log.state.head.term.handoff_failed = true;
-    log.works(1);
+    log.start_update(1);
     log.node(1).database = Database {
         drained: true,
         ..healthy(new())
     };
     log.answer(1, updated(), true).unwrap();
     assert_eq!(
-        (log.stands(1).as_str(), log.status()),
+        (log.node_status(1).as_str(), log.status()),
         ("Updated", Status::InProgress)
     );
     log.node(1).database.drained = false;
@@ -393,10 +393,10 @@ fn a_plan_ends_when_no_host_has_it_in_hand() {
     skipped.update(2);
     skipped.update(3);
     skipped.state.head.term.handoff_failed = true;
-    skipped.works(1);
+    skipped.start_update(1);
     let (plan, node) = (PLAN, name(1));
     skipped
-        .order(Command::SkipNode(SkipNode { plan, node }))
+        .apply_as_operator(Command::SkipNode(SkipNode { plan, node }))
         .unwrap();
     assert_eq!(
         (skipped.holds_slot(1), skipped.status()),
@@ -409,10 +409,10 @@ fn a_plan_ends_when_no_host_has_it_in_hand() {
 }
 
 #[test]
-fn hosts_stop_staging_for_a_plan_that_ended() {
-    let mut log = Log::staging(3, Strategy::default());
-    log.answer(3, Answer::Staged, false).unwrap();
-    log.order(Command::CancelPlan(CancelPlan { plan: PLAN }))
+fn hosts_stop_staging_when_plan_ends() {
+    let mut log = TestCluster::staging(3, Strategy::default());
+    log.answer(3, IntentResult::Staged, false).unwrap();
+    log.apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
         .unwrap();
     assert_eq!(log.status(), Status::Cancelled);
     assert_eq!(log.node(2).intent, None);

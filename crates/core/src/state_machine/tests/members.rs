@@ -11,7 +11,7 @@ use crate::state_machine::commands::{
 };
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
-use crate::state_machine::test_log::{Log, PLAN, WALL, name};
+use crate::state_machine::test_log::{PLAN, TestCluster, WALL, name};
 
 const TTL: u64 = 60_000;
 
@@ -40,19 +40,20 @@ fn join(token: &str, number: u64, nonce: &str) -> Command {
 }
 
 /// Returns three nodes with a join token and a viewer token.
-fn open_house() -> Log {
-    let mut log = Log::of(3);
+fn cluster_with_tokens() -> TestCluster {
+    let mut log = TestCluster::with_nodes(3);
     log.state.head.next_member = 4;
-    log.order(create("join", Permission::Join)).unwrap();
-    log.order(create("view", Permission::Role(Role::Viewer)))
+    log.apply_as_operator(create("join", Permission::Join))
+        .unwrap();
+    log.apply_as_operator(create("view", Permission::Role(Role::Viewer)))
         .unwrap();
     log
 }
 
 #[test]
-fn a_join_token_lets_one_host_in_which_may_ask_again() {
-    let mut log = open_house();
-    let joined = log.member_says(4, join("join", 4, "x")).unwrap();
+fn join_token_admits_one_host_idempotently() {
+    let mut log = cluster_with_tokens();
+    let joined = log.apply_as_member(4, join("join", 4, "x")).unwrap();
     assert!(matches!(
         joined,
         Reply::Joined {
@@ -60,31 +61,31 @@ fn a_join_token_lets_one_host_in_which_may_ask_again() {
             ..
         }
     ));
-    assert_eq!(log.member_says(4, join("join", 4, "x")), Ok(joined));
+    assert_eq!(log.apply_as_member(4, join("join", 4, "x")), Ok(joined));
     for other in [join("join", 5, "x"), join("join", 4, "y")] {
-        assert_eq!(log.refuses(4, other), Some(Refusal::BadJoinToken));
+        assert_eq!(log.rejection(4, other), Some(Refusal::BadJoinToken));
     }
 }
 
 #[test]
-fn only_a_join_token_that_is_valid_and_of_that_secret_lets_a_host_in() {
-    let log = open_house();
+fn join_requires_valid_join_token() {
+    let log = cluster_with_tokens();
     let bad = Some(Refusal::BadJoinToken);
-    assert_eq!(log.refuses(4, join("view", 4, "x")), bad);
-    assert_eq!(log.refuses(4, join("guess", 4, "x")), bad);
+    assert_eq!(log.rejection(4, join("view", 4, "x")), bad);
+    assert_eq!(log.rejection(4, join("guess", 4, "x")), bad);
     let taken = Refusal::NameTaken { node: name(3) };
-    assert_eq!(log.refuses(4, join("join", 3, "x")), Some(taken));
-    let mut revoked = log.again();
+    assert_eq!(log.rejection(4, join("join", 3, "x")), Some(taken));
+    let mut revoked = log.fork();
     let id = "join".to_owned();
     revoked
-        .order(Command::RevokeToken(RevokeToken { id }))
+        .apply_as_operator(Command::RevokeToken(RevokeToken { id }))
         .unwrap();
-    assert_eq!(revoked.refuses(4, join("join", 4, "x")), bad);
-    let mut late = log.again();
+    assert_eq!(revoked.rejection(4, join("join", 4, "x")), bad);
+    let mut late = log.fork();
     late.wall_ms = WALL + TTL - 1;
-    assert_eq!(late.refuses(4, join("join", 4, "x")), None);
+    assert_eq!(late.rejection(4, join("join", 4, "x")), None);
     late.wall_ms += 1;
-    assert_eq!(late.refuses(4, join("join", 4, "x")), bad);
+    assert_eq!(late.rejection(4, join("join", 4, "x")), bad);
 }
 
 fn open(change: Change) -> Command {
@@ -105,59 +106,67 @@ fn promote(number: u64) -> Change {
 }
 
 #[test]
-fn one_change_of_members_at_a_time_is_announced() {
-    let mut log = Log::of(3);
-    assert_eq!(log.order(open(demote(2))), Ok(Reply::Done));
-    let told = "demote n2".to_owned();
-    assert_eq!(log.facts, [Fact::MembershipOpened { change: told }]);
-    assert_eq!(log.order(open(demote(2))), Ok(Reply::Unchanged));
+fn only_one_membership_change_is_open() {
+    let mut log = TestCluster::with_nodes(3);
+    assert_eq!(log.apply_as_operator(open(demote(2))), Ok(Reply::Done));
+    let description = "demote n2".to_owned();
+    assert_eq!(
+        log.facts,
+        [Fact::MembershipOpened {
+            change: description
+        }]
+    );
+    assert_eq!(log.apply_as_operator(open(demote(2))), Ok(Reply::Unchanged));
     let changing = Err(Refusal::MembershipChanging);
-    assert_eq!(log.order(open(demote(3))), changing);
+    assert_eq!(log.apply_as_operator(open(demote(3))), changing);
     let close = Command::CloseMembership(CloseMembership { done: true });
-    log.order(close.clone()).unwrap();
-    assert_eq!(log.order(close), Err(Refusal::MembershipNotOpen));
+    log.apply_as_operator(close.clone()).unwrap();
+    assert_eq!(
+        log.apply_as_operator(close),
+        Err(Refusal::MembershipNotOpen)
+    );
 }
 
 #[test]
-fn members_stay_while_a_node_is_in_hand_but_the_one_that_is_removed_may_be_it() {
-    let mut log = Log::rolling(3, Strategy::default());
-    log.works(2);
+fn held_slot_blocks_changes_except_unreachable_removal() {
+    let mut log = TestCluster::rolling(3, Strategy::default());
+    log.start_update(2);
     let held = Some(Refusal::SlotHeld { node: name(2) });
     for change in [demote(3), demote(2), remove(3, true)] {
-        assert_eq!(log.refuses(1, open(change)), held);
+        assert_eq!(log.rejection(1, open(change)), held);
     }
     // An unreachable member can be removed, for example if its host is gone or was restored from a
     // backup (chaos seed 70249).
-    assert_eq!(log.refuses(1, open(remove(3, false))), None);
-    assert_eq!(log.refuses(1, open(remove(2, false))), None);
+    assert_eq!(log.rejection(1, open(remove(3, false))), None);
+    assert_eq!(log.rejection(1, open(remove(2, false))), None);
     let busy = Refusal::NodeBusy {
         node: name(2),
         plan: PLAN,
     };
-    assert_eq!(log.refuses(1, open(remove(2, true))), Some(busy));
-    let idle = Log::of(3);
-    assert_eq!(idle.refuses(1, open(remove(2, true))), None);
-    log.order(open(remove(2, false))).unwrap();
-    log.order(Command::CloseMembership(CloseMembership { done: true }))
+    assert_eq!(log.rejection(1, open(remove(2, true))), Some(busy));
+    let idle = TestCluster::with_nodes(3);
+    assert_eq!(idle.rejection(1, open(remove(2, true))), None);
+    log.apply_as_operator(open(remove(2, false))).unwrap();
+    log.apply_as_operator(Command::CloseMembership(CloseMembership { done: true }))
         .unwrap();
     assert!(!log.state.nodes.contains_key(&name(2)));
     assert!(!log.plan().nodes.contains_key(&name(2)));
 }
 
 #[test]
-fn voters_are_never_more_than_the_cluster_may_have_and_never_none() {
-    let mut log = Log::of(3);
-    let settings = |log: &mut Log, voters_max| {
+fn voter_count_stays_within_limits() {
+    let mut log = TestCluster::with_nodes(3);
+    let settings = |log: &mut TestCluster, voters_max| {
         let cluster = log.state.head.cluster.as_mut().unwrap();
         cluster.settings.voters_max = voters_max;
     };
     settings(&mut log, 4);
-    assert_eq!(log.refuses(1, open(promote(2))), None);
+    assert_eq!(log.rejection(1, open(promote(2))), None);
     settings(&mut log, 3);
     let full = Refusal::VotersFull { limit: 3 };
-    assert_eq!(log.refuses(1, open(promote(2))), Some(full));
-    let last = |log: &Log, change| {
-        let refused = log.refuses(1, open(change));
+    assert_eq!(log.rejection(1, open(promote(2))), Some(full));
+    let last = |log: &TestCluster, change| {
+        let refused = log.rejection(1, open(change));
         matches!(refused, Some(Refusal::WouldLoseQuorum { .. }))
     };
     for voters in [2, 1] {
@@ -169,11 +178,11 @@ fn voters_are_never_more_than_the_cluster_may_have_and_never_none() {
 }
 
 #[test]
-fn what_an_operator_made_a_learner_is_remembered_until_it_is_promoted_or_gone() {
-    let mut log = Log::of(3);
+fn demotion_is_remembered_until_promotion_or_removal() {
+    let mut log = TestCluster::with_nodes(3);
     let mut change = |change, done| {
-        log.order(open(change)).unwrap();
-        log.order(Command::CloseMembership(CloseMembership { done }))
+        log.apply_as_operator(open(change)).unwrap();
+        log.apply_as_operator(Command::CloseMembership(CloseMembership { done }))
             .unwrap();
         log.state.head.membership.demoted.len()
     };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::failure::Class;
 use crate::fleet::intent::PermitKind;
-use crate::fleet::observation::{Answer, Rejoin};
+use crate::fleet::observation::{IntentResult, Rejoin};
 use crate::plans::plan::Status;
 use crate::plans::progress::Step;
 use crate::plans::strategy::Strategy;
@@ -13,12 +13,14 @@ use crate::plans::window::Window;
 use crate::releases::quarantine::{Cause, Revocation};
 use crate::releases::repository::{Metadata, Repository, Versions};
 use crate::state_machine::commands::{
-    Command, KeepMetadata, LiftQuarantine, Purpose, QuarantineRelease, ScheduleRolls,
-    TrustRepository,
+    Command, LiftQuarantine, Purpose, QuarantineRelease, ScheduleRolls, TrustRepository,
+    UpdateMetadata,
 };
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
-use crate::state_machine::test_log::{ALLOWED, Log, PLAN, execute, healthy, new, old, spec};
+use crate::state_machine::test_log::{
+    ALLOWED, PLAN, TestCluster, execute, healthy, new, old, spec,
+};
 
 fn create() -> Command {
     Command::CreatePlan(spec(Strategy::default()))
@@ -31,26 +33,27 @@ fn lift() -> Command {
 
 /// Returns a plan that ended after `n3` failed with `class` and rolled back. `n2` stays on the
 /// release.
-fn ended_for(class: Class) -> Log {
-    let mut log = Log::rolling(3, Strategy::default());
+fn ended_for(class: Class) -> TestCluster {
+    let mut log = TestCluster::rolling(3, Strategy::default());
     log.update(2);
-    fails(&mut log, class);
-    log.lead(log.grant(3, Purpose::Rollback { marked: true }, &[3]));
+    fail_node(&mut log, class);
+    log.apply_as_leader(log.grant(3, Purpose::Rollback { marked: true }, &[3]));
     log.permit(3, PermitKind::Drain).unwrap();
     log.permit(3, PermitKind::Restart).unwrap();
     log.node(3).database = healthy(old());
     let rejoin = Rejoin::Peers;
-    log.answer(3, Answer::RolledBack { rejoin }, true).unwrap();
+    log.answer(3, IntentResult::RolledBack { rejoin }, true)
+        .unwrap();
     assert_eq!(log.status(), Status::Failed);
     log
 }
 
-pub fn fails(log: &mut Log, class: Class) {
-    log.works(3);
+pub fn fail_node(log: &mut TestCluster, class: Class) {
+    log.start_update(3);
     let database = &mut log.node(3).database;
     *database = healthy(new());
     database.healthy = false;
-    let failed = Answer::Failed {
+    let failed = IntentResult::Failed {
         step: Step::Verifying,
         class,
         detail: "it answered 503".to_owned(),
@@ -59,7 +62,7 @@ pub fn fails(log: &mut Log, class: Class) {
 }
 
 /// Inserts a trusted repository directly, as if it had been added before the plan.
-pub fn trusted(log: &mut Log) -> Repository {
+pub fn trust_repository(log: &mut TestCluster) -> Repository {
     let repository = Repository {
         url: format!("{ALLOWED}releases"),
         product: "aegis-server".to_owned(),
@@ -72,7 +75,7 @@ pub fn trusted(log: &mut Log) -> Repository {
     repository
 }
 
-pub fn revoke(log: &mut Log, version: u64) -> Result<Reply, Refusal> {
+pub fn revoke(log: &mut TestCluster, version: u64) -> Result<Reply, Refusal> {
     let revocation = Revocation {
         version: "1.1.0".to_owned(),
         reason: "it loses writes".to_owned(),
@@ -90,115 +93,125 @@ pub fn revoke(log: &mut Log, version: u64) -> Result<Reply, Refusal> {
         offers: Vec::new(),
         advice: BTreeMap::new(),
     };
-    log.member_says(1, Command::KeepMetadata(KeepMetadata { metadata }))
+    log.apply_as_member(1, Command::UpdateMetadata(UpdateMetadata { metadata }))
 }
 
 #[test]
-fn a_release_that_never_got_healthy_is_not_tried_again_until_somebody_says_so() {
+fn unhealthy_release_is_quarantined_until_lifted() {
     let mut log = ended_for(Class::HealthGateFailed);
-    let refused = log.order(create());
+    let refused = log.apply_as_operator(create());
     assert!(
         matches!(&refused, Err(Refusal::Quarantined { why, .. }) if why.contains("503")),
         "{refused:?}"
     );
-    assert_eq!(log.order(lift()), Ok(Reply::Done));
-    assert!(log.order(create()).is_ok());
-    let again = log.order(lift());
+    assert_eq!(log.apply_as_operator(lift()), Ok(Reply::Done));
+    assert!(log.apply_as_operator(create()).is_ok());
+    let again = log.apply_as_operator(lift());
     assert!(matches!(again, Err(Refusal::NotQuarantined { .. })));
     // A version mismatch does not quarantine the release, so the operator can correct the version
     // immediately.
     let mut log = ended_for(Class::VersionMismatch);
-    assert!(log.order(create()).is_ok());
+    assert!(log.apply_as_operator(create()).is_ok());
 }
 
 #[test]
-fn what_ran_before_is_never_in_quarantine_for_its_failure() {
-    for (before, is_kept) in [(old(), true), (new(), false)] {
-        let mut log = Log::rolling(3, Strategy::default());
+fn rollback_target_is_never_quarantined() {
+    for (before, is_quarantined) in [(old(), true), (new(), false)] {
+        let mut log = TestCluster::rolling(3, Strategy::default());
         log.progress(1).rollback_target = Some(before);
-        fails(&mut log, Class::HealthGateFailed);
+        fail_node(&mut log, Class::HealthGateFailed);
         log.node(3).database = healthy(old());
-        log.lead(log.grant(3, Purpose::Rollback { marked: true }, &[3]));
+        log.apply_as_leader(log.grant(3, Purpose::Rollback { marked: true }, &[3]));
         log.permit(3, PermitKind::Drain).unwrap();
         log.permit(3, PermitKind::Restart).unwrap();
         let rejoin = Rejoin::Peers;
-        log.answer(3, Answer::RolledBack { rejoin }, true).unwrap();
+        log.answer(3, IntentResult::RolledBack { rejoin }, true)
+            .unwrap();
         assert_eq!(log.status(), Status::RolledBack);
-        assert_eq!(log.state.quarantine.contains_key(&new().digest), is_kept);
+        assert_eq!(
+            log.state.quarantine.contains_key(&new().digest),
+            is_quarantined
+        );
     }
 }
 
 #[test]
-fn revoked_while_staged_nothing_of_it_reaches_a_node() {
-    let mut log = Log::staging(3, Strategy::default());
-    trusted(&mut log);
+fn revocation_during_staging_fails_plan() {
+    let mut log = TestCluster::staging(3, Strategy::default());
+    trust_repository(&mut log);
     assert_eq!(revoke(&mut log, 1), Ok(Reply::Done));
     assert_eq!(log.status(), Status::Failed);
     assert!(log.node(2).intent.is_none(), "the host should stop staging");
-    assert!(matches!(log.order(create()), Err(Refusal::Revoked { .. })));
-    assert!(matches!(log.order(lift()), Err(Refusal::Revoked { .. })));
+    assert!(matches!(
+        log.apply_as_operator(create()),
+        Err(Refusal::Revoked { .. })
+    ));
+    assert!(matches!(
+        log.apply_as_operator(lift()),
+        Err(Refusal::Revoked { .. })
+    ));
 }
 
 #[test]
-fn revoked_while_it_is_rolled_everything_goes_back_and_no_permit_passes() {
-    let mut log = Log::rolling(3, Strategy::default());
-    trusted(&mut log);
+fn revocation_during_update_rolls_back_and_blocks_permits() {
+    let mut log = TestCluster::rolling(3, Strategy::default());
+    trust_repository(&mut log);
     log.update(2);
-    log.lead(log.grant(3, Purpose::Update, &[]));
+    log.apply_as_leader(log.grant(3, Purpose::Update, &[]));
     log.permit(3, PermitKind::Drain).unwrap();
     revoke(&mut log, 1).unwrap();
     assert_eq!(log.status(), Status::RollingBack);
-    let class = log.plan().turn.as_ref().map(|turn| turn.class);
+    let class = log.plan().rollback.as_ref().map(|turn| turn.class);
     assert_eq!(class, Some(Class::ReleaseRevoked));
     assert!(log.permit(3, PermitKind::Restart).is_err());
 }
 
 #[test]
-fn a_plan_that_was_paused_when_its_release_was_revoked_goes_back_when_it_is_resumed() {
+fn paused_plan_with_revoked_release_resumes_as_rollback() {
     use crate::state_machine::commands::{PausePlan, ResumePlan};
-    let mut log = Log::rolling(3, Strategy::default());
-    trusted(&mut log);
+    let mut log = TestCluster::rolling(3, Strategy::default());
+    trust_repository(&mut log);
     log.update(2);
-    log.order(Command::PausePlan(PausePlan { plan: PLAN }))
+    log.apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
         .unwrap();
     revoke(&mut log, 1).unwrap();
     assert!(matches!(log.status(), Status::Paused { .. }));
     let (plan, direction) = (PLAN, None);
-    log.order(Command::ResumePlan(ResumePlan { plan, direction }))
+    log.apply_as_operator(Command::ResumePlan(ResumePlan { plan, direction }))
         .unwrap();
     assert_eq!(log.status(), Status::RollingBack);
 }
 
 #[test]
-fn a_revocation_stays_whatever_older_metadata_or_a_person_says() {
-    let mut log = Log::of(3);
+fn revocation_survives_older_metadata_and_manual_quarantine() {
+    let mut log = TestCluster::with_nodes(3);
     let missing = revoke(&mut log, 1);
     assert_eq!(missing, Err(Refusal::NoRepository));
-    trusted(&mut log);
+    trust_repository(&mut log);
     let by_hand = Command::QuarantineRelease(QuarantineRelease {
         sha256: new().digest,
         version: "1.1.0".to_owned(),
     });
-    assert_eq!(log.order(by_hand.clone()), Ok(Reply::Done));
-    assert_eq!(log.order(by_hand.clone()), Ok(Reply::Unchanged));
+    assert_eq!(log.apply_as_operator(by_hand.clone()), Ok(Reply::Done));
+    assert_eq!(log.apply_as_operator(by_hand.clone()), Ok(Reply::Unchanged));
     revoke(&mut log, 5).unwrap();
-    let cause = |log: &Log| log.state.quarantine[&new().digest].cause.clone();
+    let cause = |log: &TestCluster| log.state.quarantine[&new().digest].cause.clone();
     assert_eq!(cause(&log), Cause::Revoked);
-    assert_eq!(log.order(by_hand), Ok(Reply::Unchanged));
+    assert_eq!(log.apply_as_operator(by_hand), Ok(Reply::Unchanged));
     assert_eq!(revoke(&mut log, 4), Ok(Reply::Unchanged));
-    let kept = log.state.repositories[&()].metadata.versions;
-    assert_eq!((kept.timestamp, cause(&log)), (5, Cause::Revoked));
+    let stored = log.state.repositories[&()].metadata.versions;
+    assert_eq!((stored.timestamp, cause(&log)), (5, Cause::Revoked));
     assert!(matches!(
-        log.order(execute()),
+        log.apply_as_operator(execute()),
         Err(Refusal::UnknownPlan { .. })
     ));
 }
 
 /// The active plan's release was checked against the previous repository, or against none.
 #[test]
-fn nothing_is_trusted_anew_in_the_middle_of_a_roll_and_the_hours_stay() {
-    let mut log = Log::staging(3, Strategy::default());
-    let repository = trusted(&mut log);
+fn repository_change_needs_idle_cluster_and_keeps_window() {
+    let mut log = TestCluster::staging(3, Strategy::default());
+    let repository = trust_repository(&mut log);
     let trust = |url: &str| {
         let url = format!("{ALLOWED}{url}");
         let repository = Repository {
@@ -208,7 +221,7 @@ fn nothing_is_trusted_anew_in_the_middle_of_a_roll_and_the_hours_stay() {
         Command::TrustRepository(TrustRepository { repository })
     };
     assert_eq!(
-        log.order(trust("other")),
+        log.apply_as_operator(trust("other")),
         Err(Refusal::PlanLive { plan: PLAN })
     );
     revoke(&mut log, 1).unwrap();
@@ -217,8 +230,9 @@ fn nothing_is_trusted_anew_in_the_middle_of_a_roll_and_the_hours_stay() {
         window: window.clone(),
         cohorts: BTreeSet::new(),
     };
-    log.order(Command::ScheduleRolls(schedule)).unwrap();
-    assert_eq!(log.order(trust("other")), Ok(Reply::Done));
+    log.apply_as_operator(Command::ScheduleRolls(schedule))
+        .unwrap();
+    assert_eq!(log.apply_as_operator(trust("other")), Ok(Reply::Done));
     assert_eq!(log.state.repositories[&()].window, window);
     // Trusting a new repository clears the old one's revocations.
     assert!(log.state.quarantine.is_empty());

@@ -3,14 +3,14 @@
 
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
-use crate::fleet::observation::{Answer, Database, Notice, Observation, Rejoin, Report};
+use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Rejoin, Report};
 use crate::journal::fact::Fact;
 use crate::plans::plan::Status as PlanStatus;
 use crate::plans::progress::Step;
 use crate::plans::strategy::{OnNodeFailure, Strategy};
 use crate::state_machine::commands::{Command, Purpose, RollBackPlan};
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::test_log::{Log, PLAN, healthy, name, new, old, updated};
+use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new, old, updated};
 
 /// A strategy that pauses on a failure, so that the failed node's status can be inspected.
 fn pausing() -> Strategy {
@@ -20,34 +20,34 @@ fn pausing() -> Strategy {
     }
 }
 
-fn granted() -> Log {
-    let mut log = Log::rolling(3, pausing());
-    log.works(2);
+fn granted() -> TestCluster {
+    let mut log = TestCluster::rolling(3, pausing());
+    log.start_update(2);
     log
 }
 
-fn going_back() -> Log {
-    let mut log = Log::rolling(3, pausing());
+fn rolling_back() -> TestCluster {
+    let mut log = TestCluster::rolling(3, pausing());
     log.update(2);
     let (plan, nodes) = (PLAN, None);
-    log.order(Command::RollBackPlan(RollBackPlan {
+    log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
         plan,
         nodes,
         data: Default::default(),
     }))
     .unwrap();
     let marked = false;
-    log.lead(log.grant(2, Purpose::Rollback { marked }, &[]));
+    log.apply_as_leader(log.grant(2, Purpose::Rollback { marked }, &[]));
     log
 }
 
-fn returned() -> Answer {
+fn returned() -> IntentResult {
     let reason = "no permit".to_owned();
-    Answer::Returned { reason }
+    IntentResult::Returned { reason }
 }
 
 #[test]
-fn a_report_is_its_hosts_own_and_newer_than_the_last() {
+fn foreign_and_stale_reports_are_rejected() {
     let mut log = granted();
     let node = log.node(2).clone();
     let seen = |sequence, generation, report| {
@@ -67,12 +67,15 @@ fn a_report_is_its_hosts_own_and_newer_than_the_last() {
         ..newest
     };
     let foreign = Refusal::ForeignReport { node: name(2) };
-    assert_eq!(log.refuses(3, seen(next, newest, entered())), Some(foreign));
+    assert_eq!(
+        log.rejection(3, seen(next, newest, entered())),
+        Some(foreign)
+    );
     let stale = Refusal::StaleReport { node: name(2) };
-    let repeated = log.refuses(2, seen(node.sequence, newest, entered()));
+    let repeated = log.rejection(2, seen(node.sequence, newest, entered()));
     assert_eq!(repeated, Some(stale));
     let of_another = |generation, report| {
-        let refused = log.refuses(2, seen(next, generation, report));
+        let refused = log.rejection(2, seen(next, generation, report));
         matches!(refused, Some(Refusal::StaleGeneration { .. }))
     };
     assert!(of_another(newest.next(), entered()) && of_another(newest.next(), changed()));
@@ -81,75 +84,81 @@ fn a_report_is_its_hosts_own_and_newer_than_the_last() {
 }
 
 #[test]
-fn a_step_moves_a_node_only_towards_what_it_was_told() {
-    let mut log = Log::staging(3, Strategy::default());
+fn step_report_must_match_intent() {
+    let mut log = TestCluster::staging(3, Strategy::default());
     log.report(2, Report::Entered(Step::Draining)).unwrap();
-    assert_eq!(log.stands(2), "Pending");
+    assert_eq!(log.node_status(2), "Pending");
     assert!(matches!(log.facts[..], [Fact::StepEntered { .. }]));
     log.report(2, Report::Entered(Step::Staging)).unwrap();
-    assert_eq!(log.stands(2), "Staging");
+    assert_eq!(log.node_status(2), "Staging");
     let mut answered = granted();
     answered.answer(2, returned(), false).unwrap();
     answered.report(2, Report::Entered(Step::Draining)).unwrap();
     assert_eq!(
-        (answered.stands(2).as_str(), answered.facts.len()),
+        (answered.node_status(2).as_str(), answered.facts.len()),
         ("Staged", 0)
     );
 }
 
 #[test]
-fn an_answer_to_another_goal_is_a_failure() {
+fn answer_for_wrong_goal_fails_node() {
     let other = Class::VersionMismatch;
     let rejoin = Rejoin::Own;
-    let back = || Answer::RolledBack { rejoin };
-    let after = |mut log: Log, answer| {
+    let back = || IntentResult::RolledBack { rejoin };
+    let after = |mut log: TestCluster, answer| {
         log.answer(2, answer, true).unwrap();
-        log.stands(2)
+        log.node_status(2)
     };
-    let staging = || Log::staging(3, pausing());
-    assert_eq!(after(granted(), Answer::Staged), format!("Failed {other}"));
+    let staging = || TestCluster::staging(3, pausing());
+    assert_eq!(
+        after(granted(), IntentResult::Staged),
+        format!("Failed {other}")
+    );
     assert_eq!(after(granted(), back()), format!("Failed {other}"));
     assert_eq!(after(granted(), returned()), "Staged");
-    assert_eq!(after(granted(), Answer::Reverted), "Staged");
+    assert_eq!(after(granted(), IntentResult::Reverted), "Staged");
     let mut log = staging();
     log.answer(2, returned(), false).unwrap();
     assert_eq!(log.status().name(), "Failed", "no node got a permit");
-    assert_eq!(log.stands(2), format!("Failed {other}"));
+    assert_eq!(log.node_status(2), format!("Failed {other}"));
     let needs = format!("NeedsOperator {other}");
-    assert_eq!(after(going_back(), updated()), needs);
-    assert_eq!(after(going_back(), Answer::Staged), needs);
-    assert_eq!(after(going_back(), returned()), "RollingBack");
-    assert_eq!(after(going_back(), Answer::Reverted), "RollingBack");
-    assert_eq!(after(going_back(), Answer::Recovered), "RollingBack");
+    assert_eq!(after(rolling_back(), updated()), needs);
+    assert_eq!(after(rolling_back(), IntentResult::Staged), needs);
+    assert_eq!(after(rolling_back(), returned()), "RollingBack");
+    assert_eq!(after(rolling_back(), IntentResult::Reverted), "RollingBack");
+    assert_eq!(
+        after(rolling_back(), IntentResult::Recovered),
+        "RollingBack"
+    );
 }
 
 #[test]
-fn an_answer_is_recorded_with_what_was_said() {
-    let said = |answer| {
+fn answer_detail_is_journaled() {
+    let journaled_detail = |answer| {
         let mut log = granted();
         log.answer(2, answer, true).unwrap();
-        let told = log.facts.into_iter().find_map(|fact| match fact {
+        let recorded = log.facts.into_iter().find_map(|fact| match fact {
             Fact::Answered { detail, .. } => Some(detail),
             _ => None,
         });
-        told.expect("an answer")
+        recorded.expect("an answer")
     };
-    let failed = Answer::Failed {
+    let failed = IntentResult::Failed {
         step: Step::Verifying,
         class: Class::HealthGateFailed,
         detail: "no answer".to_owned(),
     };
     let class = Class::HealthGateFailed;
-    let told = format!("{class} in {}: no answer", Step::Verifying);
-    assert_eq!(said(failed), Some(told));
-    assert_eq!(said(returned()), Some("no permit".to_owned()));
-    assert_eq!(said(Answer::Reverted), None);
+    let recorded = format!("{class} in {}: no answer", Step::Verifying);
+    assert_eq!(journaled_detail(failed), Some(recorded));
+    assert_eq!(journaled_detail(returned()), Some("no permit".to_owned()));
+    assert_eq!(journaled_detail(IntentResult::Reverted), None);
 }
 
 #[test]
-fn an_answer_is_believed_on_a_healthy_database_of_the_wanted_digest_and_version() {
+fn success_requires_healthy_target_digest_and_version() {
     let new = healthy(new());
-    let spoiled = [
+    let invalid = [
         Database {
             healthy: false,
             ..new.clone()
@@ -167,7 +176,7 @@ fn an_answer_is_believed_on_a_healthy_database_of_the_wanted_digest_and_version(
         let mut log = granted();
         log.node(2).database = database;
         log.answer(2, updated(), true).unwrap();
-        log.stands(2)
+        log.node_status(2)
     };
     let with_v = Database {
         version: Some("v1.1.0+build5".to_owned()),
@@ -177,27 +186,29 @@ fn an_answer_is_believed_on_a_healthy_database_of_the_wanted_digest_and_version(
         (after(new), after(with_v)),
         ("Updated".into(), "Updated".into())
     );
-    for database in spoiled {
+    for database in invalid {
         let failed = format!("Failed {}", Class::HealthGateFailed);
         assert_eq!(after(database.clone()), failed, "{database:?}");
     }
     let rejoin = Rejoin::Own;
-    let mut back = going_back();
-    back.answer(2, Answer::RolledBack { rejoin }, true).unwrap();
+    let mut back = rolling_back();
+    back.answer(2, IntentResult::RolledBack { rejoin }, true)
+        .unwrap();
     assert_eq!(
-        back.stands(2),
+        back.node_status(2),
         format!("NeedsOperator {}", Class::HealthGateFailed)
     );
-    let mut back = going_back();
+    let mut back = rolling_back();
     back.node(2).database = healthy(old());
-    back.answer(2, Answer::RolledBack { rejoin }, true).unwrap();
-    assert_eq!(back.stands(2), "RolledBack");
+    back.answer(2, IntentResult::RolledBack { rejoin }, true)
+        .unwrap();
+    assert_eq!(back.node_status(2), "RolledBack");
 }
 
 #[test]
-fn a_slot_is_freed_by_a_database_that_serves_or_that_was_never_touched() {
+fn slot_is_freed_if_serving_or_untouched() {
     let old = healthy(old());
-    let sick = Database {
+    let unhealthy = Database {
         healthy: false,
         ..old.clone()
     };
@@ -219,12 +230,12 @@ fn a_slot_is_freed_by_a_database_that_serves_or_that_was_never_touched() {
             false,
             true,
         ),
-        (sick.clone(), false, false),
-        (sick.clone(), true, true),
+        (unhealthy.clone(), false, false),
+        (unhealthy.clone(), true, true),
         (
             Database {
                 digest: None,
-                ..sick.clone()
+                ..unhealthy.clone()
             },
             false,
             true,
@@ -232,7 +243,7 @@ fn a_slot_is_freed_by_a_database_that_serves_or_that_was_never_touched() {
         (
             Database {
                 digest: Some(Digest::of(b"new")),
-                ..sick
+                ..unhealthy
             },
             false,
             true,
@@ -251,7 +262,7 @@ fn a_slot_is_freed_by_a_database_that_serves_or_that_was_never_touched() {
 }
 
 #[test]
-fn other_hands_on_a_database_pause_the_plan_once() {
+fn external_change_pauses_plan_once() {
     let detail = || "another file".to_owned();
     let notice = || Report::Noticed(Notice::ExternalChange { detail: detail() });
     let mut log = granted();
@@ -266,7 +277,7 @@ fn other_hands_on_a_database_pause_the_plan_once() {
     ));
     log.report(2, notice()).unwrap();
     assert_eq!(log.node(2).drifted, Some(detail()));
-    let mut noticed = Log::rolling(3, pausing());
+    let mut noticed = TestCluster::rolling(3, pausing());
     noticed.plan().notice_until_run_ms = Some(9_000);
     noticed.report(3, notice()).unwrap();
     assert!(matches!(

@@ -15,100 +15,107 @@ use crate::state_machine::commands::{
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{
-    ALLOWED, Log, PLAN, execute, healthy, new, old, release, spec,
+    ALLOWED, PLAN, TestCluster, execute, healthy, new, old, release, spec,
 };
 
-fn asked(log: &Log, spec: Spec) -> Option<Refusal> {
-    log.again().order(Command::CreatePlan(spec)).err()
+fn create_rejection(log: &TestCluster, spec: Spec) -> Option<Refusal> {
+    log.fork()
+        .apply_as_operator(Command::CreatePlan(spec))
+        .err()
 }
 
-fn with(strategy: Strategy) -> Spec {
+fn spec_with(strategy: Strategy) -> Spec {
     spec(strategy)
 }
 
 #[test]
-fn pending_plans_are_few_and_those_that_expired_do_not_count() {
-    let mut log = Log::of(3);
+fn pending_plan_limit_ignores_expired_plans() {
+    let mut log = TestCluster::with_nodes(3);
     let create = || Command::CreatePlan(spec(Strategy::default()));
     for _ in 0..PENDING_PLANS_MAX {
-        log.order(create()).unwrap();
+        log.apply_as_operator(create()).unwrap();
     }
     let limit = PENDING_PLANS_MAX;
     let full = Refusal::TooManyPending { limit };
-    assert_eq!(log.order(create()), Err(full.clone()));
+    assert_eq!(log.apply_as_operator(create()), Err(full.clone()));
     log.wall_ms += PENDING_EXPIRY.0;
-    assert_eq!(log.order(create()), Err(full));
+    assert_eq!(log.apply_as_operator(create()), Err(full));
     assert_eq!(log.status(), Status::Pending);
-    let mut executed = log.again();
-    executed.order(execute()).unwrap();
+    let mut executed = log.fork();
+    executed.apply_as_operator(execute()).unwrap();
     log.wall_ms += 1;
-    let expired = matches!(log.order(execute()), Err(Refusal::WrongStatus { .. }));
+    let expired = matches!(
+        log.apply_as_operator(execute()),
+        Err(Refusal::WrongStatus { .. })
+    );
     assert!(expired);
-    log.order(create()).unwrap();
+    log.apply_as_operator(create()).unwrap();
     assert_eq!(log.status(), Status::Cancelled);
     let newest = PlanId(PENDING_PLANS_MAX as u64 + 1);
     assert_eq!(log.state.plans[&newest].status, Status::Pending);
 }
 
 #[test]
-fn a_plan_is_executed_once_and_beside_no_other() {
-    let mut log = Log::of(3);
+fn execute_is_idempotent_and_exclusive() {
+    let mut log = TestCluster::with_nodes(3);
     for _ in 0..2 {
         let create = Command::CreatePlan(spec(Strategy::default()));
-        log.order(create).unwrap();
+        log.apply_as_operator(create).unwrap();
     }
     let given = Some(2);
-    let revised = log.again().order(Command::ExecutePlan(ExecutePlan {
-        plan: PLAN,
-        revision: given,
-        basis: None,
-    }));
+    let revised = log
+        .fork()
+        .apply_as_operator(Command::ExecutePlan(ExecutePlan {
+            plan: PLAN,
+            revision: given,
+            basis: None,
+        }));
     assert!(matches!(revised, Err(Refusal::RevisionMismatch { .. })));
-    log.order(execute()).unwrap();
-    assert_eq!(log.order(execute()), Ok(Reply::Unchanged));
-    let second = log.order(Command::ExecutePlan(ExecutePlan {
+    log.apply_as_operator(execute()).unwrap();
+    assert_eq!(log.apply_as_operator(execute()), Ok(Reply::Unchanged));
+    let second = log.apply_as_operator(Command::ExecutePlan(ExecutePlan {
         plan: PlanId(2),
         revision: None,
         basis: None,
     }));
     assert_eq!(second, Err(Refusal::PlanLive { plan: PLAN }));
-    log.order(Command::CancelPlan(CancelPlan { plan: PLAN }))
+    log.apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
         .unwrap();
     assert_eq!(log.status(), Status::Cancelled);
-    let again = log.order(execute());
+    let again = log.apply_as_operator(execute());
     assert!(matches!(again, Err(Refusal::WrongStatus { .. })));
 }
 
 #[test]
-fn nothing_starts_during_a_membership_change_or_while_a_slot_is_held() {
-    let mut log = Log::of(3);
-    log.order(Command::CreatePlan(spec(Strategy::default())))
+fn membership_change_or_held_slot_blocks_execute() {
+    let mut log = TestCluster::with_nodes(3);
+    log.apply_as_operator(Command::CreatePlan(spec(Strategy::default())))
         .unwrap();
-    let blocked = |log: &mut Log| match log.order(execute()) {
+    let blocked = |log: &mut TestCluster| match log.apply_as_operator(execute()) {
         Err(Refusal::NotReady { blocked }) => blocked.iter().map(|blocked| blocked.gate).collect(),
         _ => Vec::new(),
     };
     let member = MemberId(9);
     let change = Change::Add { member };
-    let mut changing = log.again();
+    let mut changing = log.fork();
     changing
-        .order(Command::OpenMembership(OpenMembership { change }))
+        .apply_as_operator(Command::OpenMembership(OpenMembership { change }))
         .unwrap();
     assert_eq!(blocked(&mut changing), [Gate::Membership]);
-    let mut rolling = Log::rolling(3, Strategy::default());
-    rolling.works(2);
+    let mut rolling = TestCluster::rolling(3, Strategy::default());
+    rolling.start_update(2);
     let slot = rolling.node(2).slot.clone();
     log.node(2).slot = slot;
     assert_eq!(blocked(&mut log), [Gate::Slot]);
 }
 
 #[test]
-fn a_release_is_fetched_from_where_the_cluster_allows() {
-    let log = Log::of(3);
+fn release_url_must_be_allowed() {
+    let log = TestCluster::with_nodes(3);
     let of = |url: String| {
         let mut spec = spec(Strategy::default());
         spec.release = Some(Release { url, ..release() });
-        match asked(&log, spec) {
+        match create_rejection(&log, spec) {
             Some(Refusal::UrlNotAllowed { why, .. }) => Some(why),
             other => {
                 assert_eq!(other, None);
@@ -126,19 +133,19 @@ fn a_release_is_fetched_from_where_the_cluster_allows() {
 }
 
 #[test]
-fn a_node_that_runs_a_newer_version_or_another_file_is_refused_unless_the_plan_allows_it() {
+fn downgrade_and_drift_must_be_allowed_explicitly() {
     let runs = |version: &str| {
-        let mut log = Log::of(3);
+        let mut log = TestCluster::with_nodes(3);
         log.node(2).database = Database {
             version: Some(version.to_owned()),
             ..healthy(old())
         };
         log
     };
-    let ask = |log: &Log, allow_downgrade| {
-        let refused = asked(
+    let ask = |log: &TestCluster, allow_downgrade| {
+        let refused = create_rejection(
             log,
-            with(Strategy {
+            spec_with(Strategy {
                 allow_downgrade,
                 ..Strategy::default()
             }),
@@ -150,12 +157,12 @@ fn a_node_that_runs_a_newer_version_or_another_file_is_refused_unless_the_plan_a
     assert!(!ask(&runs("1.1.1"), false) && ask(&runs("1.1.1"), true));
     // A `v` prefix and build metadata are ignored.
     assert!(!ask(&runs("v1.3.0"), false) && ask(&runs("v1.1.0+build5"), false));
-    let mut drifted = Log::of(3);
+    let mut drifted = TestCluster::with_nodes(3);
     drifted.node(2).database.installed = Some(Digest::of(b"by hand"));
     let ask = |allow_drift| {
-        asked(
+        create_rejection(
             &drifted,
-            with(Strategy {
+            spec_with(Strategy {
                 allow_drift,
                 ..Strategy::default()
             }),
@@ -166,11 +173,11 @@ fn a_node_that_runs_a_newer_version_or_another_file_is_refused_unless_the_plan_a
 }
 
 #[test]
-fn a_budget_leaves_a_majority_and_its_own_floor_standing() {
+fn budget_must_preserve_quorum_and_min_available() {
     let ask = |nodes, max_unavailable, min_available, allow_downtime| {
-        asked(
-            &Log::of(nodes),
-            with(Strategy {
+        create_rejection(
+            &TestCluster::with_nodes(nodes),
+            spec_with(Strategy {
                 max_unavailable,
                 min_available,
                 allow_downtime,
@@ -190,7 +197,7 @@ fn a_budget_leaves_a_majority_and_its_own_floor_standing() {
     assert!(is_unsafe(ask(5, 3, Some(2), false)));
     // Five of twelve hosts are voters. The budget may cover any number of hosts that can leave
     // three voters up.
-    let mut large = Log::of(12);
+    let mut large = TestCluster::with_nodes(12);
     let voters = &mut large.state.head.membership.voters;
     voters.retain(|member| member.0 <= 5);
     let down = |max_unavailable| {
@@ -199,7 +206,7 @@ fn a_budget_leaves_a_majority_and_its_own_floor_standing() {
             min_available: Some(1),
             ..Strategy::default()
         };
-        asked(&large, with(strategy))
+        create_rejection(&large, spec_with(strategy))
     };
     assert_eq!(down(9), None);
     assert!(is_unsafe(down(10)));
@@ -215,21 +222,23 @@ fn a_budget_leaves_a_majority_and_its_own_floor_standing() {
 }
 
 #[test]
-fn allow_list_is_changed_by_a_command_and_the_journal_tells() {
-    let mut log = Log::of(3);
+fn allow_list_change_is_applied_and_journaled() {
+    let mut log = TestCluster::with_nodes(3);
     let mut elsewhere = spec(Strategy::default());
     let url = "https://new.example/database".to_owned();
     elsewhere.release = Some(Release { url, ..release() });
     let create = || Command::CreatePlan(elsewhere.clone());
-    let refused = log.order(create());
+    let refused = log.apply_as_operator(create());
     assert!(matches!(refused, Err(Refusal::UrlNotAllowed { .. })));
     let list = vec!["https://new.example/".to_owned()];
     let change = Command::ChangeSettings(ChangeSettings {
         url_allow: Some(list.clone()),
         ..ChangeSettings::default()
     });
-    assert_eq!(log.order(change), Ok(Reply::Done));
-    let told = log.facts.last();
-    assert!(matches!(told, Some(Fact::SettingsChanged { url_allow, .. }) if *url_allow == list));
-    assert!(log.order(create()).is_ok());
+    assert_eq!(log.apply_as_operator(change), Ok(Reply::Done));
+    let last_fact = log.facts.last();
+    assert!(
+        matches!(last_fact, Some(Fact::SettingsChanged { url_allow, .. }) if *url_allow == list)
+    );
+    assert!(log.apply_as_operator(create()).is_ok());
 }

@@ -1,7 +1,7 @@
 //! Tests restart plans, which install no new release.
 
 use crate::base::digest::Digest;
-use crate::fleet::observation::{Answer, Database, Report};
+use crate::fleet::observation::{Database, IntentResult, Report};
 use crate::plans::gates::Gate;
 use crate::plans::plan::Status;
 use crate::plans::spec::{Binary, Kind, Spec};
@@ -9,10 +9,10 @@ use crate::plans::strategy::Strategy;
 use crate::state_machine::commands::{Command, HoldRolls, Purpose, RollBackPlan};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::test_log::{
-    Log, PLAN, execute, healthy, name, old, release, spec, updated,
+    PLAN, TestCluster, execute, healthy, name, old, release, spec, updated,
 };
 
-fn asked() -> Command {
+fn create_restart_plan() -> Command {
     Command::CreatePlan(Spec {
         release: None,
         ..spec(Strategy::default())
@@ -20,32 +20,32 @@ fn asked() -> Command {
 }
 
 #[test]
-fn every_node_is_led_to_what_it_runs() {
-    let mut log = Log::of(3);
+fn restart_targets_each_nodes_running_binary() {
+    let mut log = TestCluster::with_nodes(3);
     let other = Binary {
         version: "1.0.1".to_owned(),
         digest: Digest::of(b"other"),
     };
     log.node(3).database = healthy(other.clone());
-    log.order(asked()).unwrap();
-    log.order(execute()).unwrap();
+    log.apply_as_operator(create_restart_plan()).unwrap();
+    log.apply_as_operator(execute()).unwrap();
     assert_eq!(log.plan().kind, Kind::Restart);
     for number in 1..=3 {
         let rollback_target = if number == 3 { other.clone() } else { old() };
         assert_eq!(log.progress(number).target, Some(rollback_target.clone()));
         let report = Report::Preflight { rollback_target };
         log.report(number, report).unwrap();
-        log.answer(number, Answer::Staged, false).unwrap();
+        log.answer(number, IntentResult::Staged, false).unwrap();
     }
     log.state.head.term.handoff_failed = true;
     for number in [2, 3, 1] {
-        log.works(number);
+        log.start_update(number);
         assert!(log.node(number).intent.as_ref().unwrap().restart);
         log.answer(number, updated(), true).unwrap();
     }
     assert_eq!(log.status(), Status::Completed);
     let (plan, nodes) = (PLAN, None);
-    let back = log.order(Command::RollBackPlan(RollBackPlan {
+    let back = log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
         plan,
         nodes,
         data: Default::default(),
@@ -54,16 +54,16 @@ fn every_node_is_led_to_what_it_runs() {
 }
 
 #[test]
-fn a_database_that_does_not_say_what_it_runs_is_named() {
-    let mut log = Log::of(3);
+fn restart_rejects_node_with_unknown_version() {
+    let mut log = TestCluster::with_nodes(3);
     let silent = Database {
         version: None,
         healthy: false,
         ..healthy(release().binary())
     };
     log.node(2).database = silent;
-    log.order(asked()).unwrap();
-    let refused = log.order(execute());
+    log.apply_as_operator(create_restart_plan()).unwrap();
+    let refused = log.apply_as_operator(execute());
     let is_named = |refusal: &Refusal| match refusal {
         Refusal::NotReady { blocked } => blocked[0].detail.contains(name(2).as_str()),
         _ => false,
@@ -74,18 +74,18 @@ fn a_database_that_does_not_say_what_it_runs_is_named() {
 
 /// A hold means that no node may be disrupted, even without a new release.
 #[test]
-fn a_hold_also_stops_a_restart() {
-    let mut log = Log::of(3);
-    log.order(asked()).unwrap();
-    log.order(execute()).unwrap();
+fn hold_blocks_restart() {
+    let mut log = TestCluster::with_nodes(3);
+    log.apply_as_operator(create_restart_plan()).unwrap();
+    log.apply_as_operator(execute()).unwrap();
     for number in 1..=3 {
         let rollback_target = old();
         let report = Report::Preflight { rollback_target };
         log.report(number, report).unwrap();
-        log.answer(number, Answer::Staged, false).unwrap();
+        log.answer(number, IntentResult::Staged, false).unwrap();
     }
     let hold = HoldRolls { ttl_ms: 60_000 };
-    log.order(Command::HoldRolls(hold)).unwrap();
+    log.apply_as_operator(Command::HoldRolls(hold)).unwrap();
     let grant = log.grant(2, Purpose::Update, &[]);
-    assert_eq!(log.shut(grant), Some(Gate::Hold));
+    assert_eq!(log.blocking_gate(grant), Some(Gate::Hold));
 }

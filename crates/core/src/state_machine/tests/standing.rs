@@ -3,79 +3,80 @@
 
 use std::collections::BTreeSet;
 
-use crate::fleet::observation::{Answer, Database, Notice, Rejoin, Report};
+use crate::fleet::observation::{Database, IntentResult, Notice, Rejoin, Report};
 use crate::plans::strategy::Strategy;
 use crate::state_machine::commands::{CancelPlan, Command, Purpose, RollBackPlan};
 use crate::state_machine::standing::Residency::{Coexisting, LegacyOnly, TargetOnly};
 use crate::state_machine::standing::Transition::{AwaitingCutover, CuttingOver, Idle, RollingBack};
-use crate::state_machine::standing::{PRODUCT, Residency, Standing, Transition};
-use crate::state_machine::test_log::{Log, PLAN, execute, healthy, name, new, old, spec};
+use crate::state_machine::standing::{PRODUCT, Residency, ScopeStatus, Transition};
+use crate::state_machine::test_log::{PLAN, TestCluster, execute, healthy, name, new, old, spec};
 
-fn of(log: &Log, nodes: impl IntoIterator<Item = u64>) -> (Residency, Transition) {
+fn status_of(log: &TestCluster, nodes: impl IntoIterator<Item = u64>) -> (Residency, Transition) {
     let nodes: BTreeSet<_> = nodes.into_iter().map(name).collect();
-    let standing = Standing::of(&log.state, &nodes);
+    let standing = ScopeStatus::of(&log.state, &nodes);
     (standing.residency, standing.transition)
 }
 
-fn create(log: &mut Log) {
+fn create(log: &mut TestCluster) {
     let plan = Command::CreatePlan(spec(Strategy::default()));
-    log.order(plan).unwrap();
+    log.apply_as_operator(plan).unwrap();
 }
 
 #[test]
-fn forwards_and_back() {
-    let mut log = Log::of(3);
-    assert_eq!(of(&log, 1..=3), (LegacyOnly, Idle));
+fn status_follows_update_and_rollback() {
+    let mut log = TestCluster::with_nodes(3);
+    assert_eq!(status_of(&log, 1..=3), (LegacyOnly, Idle));
     create(&mut log);
-    assert_eq!(of(&log, 1..=3), (LegacyOnly, AwaitingCutover));
-    log.order(execute()).unwrap();
-    assert_eq!(of(&log, 1..=3), (LegacyOnly, CuttingOver));
-    let mut log = Log::rolling(3, Strategy::default());
+    assert_eq!(status_of(&log, 1..=3), (LegacyOnly, AwaitingCutover));
+    log.apply_as_operator(execute()).unwrap();
+    assert_eq!(status_of(&log, 1..=3), (LegacyOnly, CuttingOver));
+    let mut log = TestCluster::rolling(3, Strategy::default());
     log.update(2);
-    assert_eq!(of(&log, 1..=3), (Coexisting, CuttingOver));
+    assert_eq!(status_of(&log, 1..=3), (Coexisting, CuttingOver));
     assert_eq!(
-        of(&log, 2..=2),
+        status_of(&log, 2..=2),
         (TargetOnly, CuttingOver),
         "of that node alone"
     );
-    let back = Command::RollBackPlan(RollBackPlan {
+    let roll_back = Command::RollBackPlan(RollBackPlan {
         plan: PLAN,
         nodes: None,
         data: Default::default(),
     });
-    log.order(back).unwrap();
-    assert_eq!(of(&log, 1..=3), (Coexisting, RollingBack));
-    log.lead(log.grant(2, Purpose::Rollback { marked: false }, &[]));
+    log.apply_as_operator(roll_back).unwrap();
+    assert_eq!(status_of(&log, 1..=3), (Coexisting, RollingBack));
+    log.apply_as_leader(log.grant(2, Purpose::Rollback { marked: false }, &[]));
     log.node(2).database = healthy(old());
     log.answer(
         2,
-        Answer::RolledBack {
+        IntentResult::RolledBack {
             rejoin: Rejoin::Own,
         },
         true,
     )
     .unwrap();
-    assert_eq!(of(&log, 1..=3), (LegacyOnly, Idle));
+    assert_eq!(status_of(&log, 1..=3), (LegacyOnly, Idle));
 }
 
 #[test]
-fn a_plan_that_waits_says_nothing_while_another_is_rolled() {
-    let mut log = Log::rolling(3, Strategy::default());
+fn pending_plan_does_not_hide_running_plan() {
+    let mut log = TestCluster::rolling(3, Strategy::default());
     log.update(2);
     create(&mut log);
-    assert_eq!(of(&log, 1..=3), (Coexisting, CuttingOver));
-    log.order(Command::CancelPlan(CancelPlan { plan: PLAN }))
+    assert_eq!(status_of(&log, 1..=3), (Coexisting, CuttingOver));
+    log.apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
         .unwrap();
-    assert_eq!(of(&log, 1..=3), (Coexisting, AwaitingCutover));
+    assert_eq!(status_of(&log, 1..=3), (Coexisting, AwaitingCutover));
 }
 
-fn cancel(log: &mut Log) {
-    log.order(CancelPlan { plan: PLAN }.into()).unwrap();
+fn cancel(log: &mut TestCluster) {
+    log.apply_as_operator(CancelPlan { plan: PLAN }.into())
+        .unwrap();
 }
 
-fn back(log: &mut Log) {
+fn roll_back(log: &mut TestCluster) {
     let (plan, nodes) = (PLAN, None);
-    log.order(
+    log.apply_as_operator(
         RollBackPlan {
             plan,
             nodes,
@@ -88,17 +89,17 @@ fn back(log: &mut Log) {
 
 /// Returns four nodes in the given transition. If the plan has started, `n4` is updated. Its
 /// database is down, so it does not affect the residency.
-fn under_way(transition: Transition) -> Log {
-    let mut log = Log::of(4);
+fn cluster_in(transition: Transition) -> TestCluster {
+    let mut log = TestCluster::with_nodes(4);
     if transition == AwaitingCutover {
         create(&mut log);
     } else {
-        log = Log::rolling(4, Strategy::default());
+        log = TestCluster::rolling(4, Strategy::default());
         log.update(4);
     }
     match transition {
         Idle => cancel(&mut log),
-        RollingBack => back(&mut log),
+        RollingBack => roll_back(&mut log),
         AwaitingCutover | CuttingOver => {}
     }
     log.node(4).database.digest = None;
@@ -108,37 +109,38 @@ fn under_way(transition: Transition) -> Log {
 #[test]
 fn every_edge_of_residency_and_transition_is_taken() {
     let mut taken = BTreeSet::new();
-    let mut take = |mut log: Log, event, act: &dyn Fn(&mut Log)| {
+    let mut take = |mut log: TestCluster, event, act: &dyn Fn(&mut TestCluster)| {
         let scope = (2..=4).map(name).collect();
-        let from = Standing::of(&log.state, &scope).name();
+        let from = ScopeStatus::of(&log.state, &scope).name();
         act(&mut log);
-        taken.insert((from, event, Standing::of(&log.state, &scope).name()));
+        taken.insert((from, event, ScopeStatus::of(&log.state, &scope).name()));
     };
     let with = |transition, second: &Database, third: &Database| {
-        let mut log = under_way(transition);
+        let mut log = cluster_in(transition);
         (log.node(2).database, log.node(3).database) = (second.clone(), third.clone());
         log
     };
-    let (was, is, down) = (healthy(old()), healthy(new()), Database::default());
-    for (second, third) in [(&was, &was), (&is, &was), (&is, &is)] {
+    let (on_old, on_new, down) = (healthy(old()), healthy(new()), Database::default());
+    for (second, third) in [(&on_old, &on_old), (&on_new, &on_old), (&on_new, &on_new)] {
         let at = |transition| with(transition, second, third);
         take(at(AwaitingCutover), "execute", &|log| {
-            log.order(execute()).unwrap();
+            log.apply_as_operator(execute()).unwrap();
         });
         take(at(AwaitingCutover), "cancelled", &cancel);
-        take(at(CuttingOver), "turn", &back);
+        take(at(CuttingOver), "turn", &roll_back);
         take(at(CuttingOver), "end", &cancel);
-        take(at(Idle), "roll_back", &back);
+        take(at(Idle), "roll_back", &roll_back);
         take(at(RollingBack), "end", &|log| {
-            log.lead(log.grant(4, Purpose::Rollback { marked: false }, &[]));
+            log.apply_as_leader(log.grant(4, Purpose::Rollback { marked: false }, &[]));
             log.node(4).database.installed = Some(old().digest);
             let rejoin = Rejoin::Own;
-            log.answer(4, Answer::RolledBack { rejoin }, true).unwrap();
+            log.answer(4, IntentResult::RolledBack { rejoin }, true)
+                .unwrap();
         });
     }
     for transition in [Idle, AwaitingCutover, CuttingOver, RollingBack] {
-        for third in [&was, &is, &down] {
-            for (from, to) in [(&was, &is), (&is, &was)] {
+        for third in [&on_old, &on_new, &down] {
+            for (from, to) in [(&on_old, &on_new), (&on_new, &on_old)] {
                 take(with(transition, from, third), "report", &|log| {
                     log.node(2).database = to.clone();
                     log.report(2, Report::Noticed(Notice::Changed)).unwrap();

@@ -4,30 +4,31 @@
 use crate::access::principal::{Principal, Role};
 use crate::base::ids::MemberId;
 use crate::fleet::intent::PermitKind;
-use crate::fleet::observation::{Answer, Report};
+use crate::fleet::observation::{IntentResult, Report};
 use crate::journal::fact::Fact;
 use crate::plans::progress::Step;
 use crate::plans::strategy::Strategy;
 use crate::state_machine::commands::Purpose;
 use crate::state_machine::state::Reply;
-use crate::state_machine::test_log::{Log, healthy, new, old, updated};
+use crate::state_machine::test_log::{TestCluster, healthy, new, old, updated};
 
 #[test]
-fn journal_night_each_moment_of_a_roll_is_told_once() {
-    let mut log = Log::staging(3, Strategy::default());
-    let mut told = Vec::new();
-    let mut tell = |log: &Log| told.extend(log.facts.iter().filter_map(Fact::sentence));
-    tell(&log);
+fn each_update_stage_has_one_sentence() {
+    let mut log = TestCluster::staging(3, Strategy::default());
+    let mut sentences = Vec::new();
+    let mut collect_sentences =
+        |log: &TestCluster| sentences.extend(log.facts.iter().filter_map(Fact::sentence));
+    collect_sentences(&log);
     for number in [1, 3, 2] {
         let rollback_target = old();
         log.report(number, Report::Preflight { rollback_target })
             .unwrap();
-        log.answer(number, Answer::Staged, false).unwrap();
+        log.answer(number, IntentResult::Staged, false).unwrap();
     }
-    tell(&log);
-    log.lead(log.grant(2, Purpose::Update, &[]));
-    tell(&log);
-    for step in Step::TAKEN {
+    collect_sentences(&log);
+    log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
+    collect_sentences(&log);
+    for step in Step::GRANTED_STEPS {
         match step {
             Step::Draining => log.permit(2, PermitKind::Drain),
             Step::Swapping => log.permit(2, PermitKind::Restart),
@@ -35,11 +36,11 @@ fn journal_night_each_moment_of_a_roll_is_told_once() {
         }
         .unwrap();
         log.report(2, Report::Entered(step)).unwrap();
-        tell(&log);
+        collect_sentences(&log);
     }
     log.node(2).database = healthy(new());
     log.answer(2, updated(), true).unwrap();
-    tell(&log);
+    collect_sentences(&log);
     let expected = [
         "plan p-1 started",
         "n2 is staged and ready",
@@ -50,12 +51,12 @@ fn journal_night_each_moment_of_a_roll_is_told_once() {
         "n2 is soaking",
         "n2 is running 1.1.0",
     ];
-    assert_eq!(told, expected);
+    assert_eq!(sentences, expected);
 }
 
 #[test]
-fn journal_night_who_acts_has_a_name_that_people_know() {
-    let log = Log::of(2);
+fn actors_have_readable_names() {
+    let log = TestCluster::with_nodes(2);
     let member = MemberId(2);
     let token = Principal::Token {
         id: "alice".to_owned(),

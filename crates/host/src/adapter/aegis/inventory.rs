@@ -90,7 +90,7 @@ impl Aegis {
     /// Whether peers can replicate to this server. They use plain HTTP and never log in.
     pub async fn accepts_replication(&self) -> bool {
         let url = self.url(&self.settings.address, TABLES);
-        let request = counting(self.client.get(&url));
+        let request = with_count_options(self.client.get(&url));
         let response = call::send(request, &url).await;
         self.scheme == "http" && response.is_ok_and(|response| response.status.is_success())
     }
@@ -172,8 +172,10 @@ impl Aegis {
     }
 
     async fn get(&self, address: &str, path: &str) -> Result<Value, String> {
-        let response = self.ask_with(Method::GET, address, path, counting).await;
-        let body = response.and_then(|response| response.success()?.json());
+        let response = self
+            .send_with(Method::GET, address, path, with_count_options)
+            .await;
+        let body = response.and_then(|response| response.require_success()?.json());
         body.map_err(|error| error.to_string())
     }
 
@@ -198,8 +200,11 @@ impl Aegis {
             if let Some(token) = self.tokens().get(address) {
                 request = request.bearer_auth(token.reveal());
             }
-            let sent = counting(request).timeout(BULK_TIMEOUT).send().await;
-            sent.map_err(|source| Error::NoAnswer {
+            let sent = with_count_options(request)
+                .timeout(BULK_TIMEOUT)
+                .send()
+                .await;
+            sent.map_err(|source| Error::NoResponse {
                 url: url.clone(),
                 source: source.without_url(),
             })
@@ -222,7 +227,7 @@ impl Aegis {
     }
 }
 
-fn counting(request: RequestBuilder) -> RequestBuilder {
+fn with_count_options(request: RequestBuilder) -> RequestBuilder {
     request
         .header("x-forwarded-for", forwarded_for())
         .timeout(COUNT_TIMEOUT)

@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use aegis_updates_core::access::secret::Secret;
 use aegis_updates_core::base::limits::DATABASE_BACKUP_MAX;
-use aegis_updates_http_client::{Named, Trust};
+use aegis_updates_http_client::{TlsTrust, TrustedCertificates};
 use futures_util::future::join_all;
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::call::{self, Answer};
-use super::{Error, HealthSample, Peer, RejoinEvidence, Seen};
+use super::call::{self, BufferedResponse};
+use super::{Error, HealthSample, Peer, PeerView, RejoinEvidence};
 
 /// The server's error message if an encrypted backup is requested but it has no key.
 const NO_KEY: &str = "AEGIS_ENCRYPTION_KEY environment variable not set";
@@ -53,19 +53,19 @@ pub struct Credentials {
 impl Credentials {
     /// Reads a file with two lines: the user name and the password. Blocking.
     pub fn from_file(path: &Path) -> Result<Self, Error> {
-        let refused = |why: String| Error::Credentials {
+        let invalid = |why: String| Error::Credentials {
             path: path.to_owned(),
             why,
         };
         let text = std::fs::read_to_string(path)
-            .map_err(|error| refused(format!("cannot be read: {error}")))?;
+            .map_err(|error| invalid(format!("cannot be read: {error}")))?;
         let mut lines = text.lines();
         match (lines.next(), lines.next(), lines.next()) {
             (Some(username), Some(password), None) if !username.is_empty() => Ok(Self {
                 username: username.to_owned(),
                 password: password.to_owned(),
             }),
-            _ => Err(refused(
+            _ => Err(invalid(
                 "must have two lines: the user name and the password".to_owned(),
             )),
         }
@@ -94,15 +94,15 @@ impl Aegis {
     pub fn new(settings: Settings, credentials: Option<Credentials>) -> Result<Self, Error> {
         let trust = match &settings.authority {
             Some(path) => {
-                let refused = |why: String| Error::BadSetting {
+                let invalid = |why: String| Error::BadSetting {
                     setting: "ca_file",
                     why: format!("points to an unusable file, {}: {why}", path.display()),
                 };
-                let pem = std::fs::read(path).map_err(|error| refused(error.to_string()))?;
-                let named = Named::read(&pem, settings.tls_name.as_deref());
-                Trust::Named(named.map_err(refused)?)
+                let pem = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
+                let named = TrustedCertificates::from_pem(&pem, settings.tls_name.as_deref());
+                TlsTrust::Custom(named.map_err(invalid)?)
             }
-            None => Trust::Nobody,
+            None => TlsTrust::NoCertificates,
         };
         if !is_path_segment(&settings.node_id) {
             return Err(Error::BadSetting {
@@ -135,20 +135,20 @@ impl Aegis {
     }
 
     pub async fn health(&self) -> HealthSample {
-        look(&self.client, &self.url(&self.settings.address, "/health")).await
+        check_health(&self.client, &self.url(&self.settings.address, "/health")).await
     }
 
     /// Checks the health of another node's database.
     pub async fn health_of(&self, peer: &Peer) -> HealthSample {
-        look(&self.client, &self.url(&peer.address, "/health")).await
+        check_health(&self.client, &self.url(&peer.address, "/health")).await
     }
 
     /// Marks this node as draining at each peer. Aegis only displays the mark, so a failure is logged and ignored.
     pub async fn drain(&self, peers: &[Peer]) -> Result<(), Error> {
         let path = format!("/api/v1/admin/nodes/{}/drain", self.settings.node_id);
         join_all(peers.iter().map(async |peer| {
-            let response = self.ask(Method::POST, &peer.address, &path).await;
-            if let Err(error) = response.and_then(Answer::success) {
+            let response = self.send(Method::POST, &peer.address, &path).await;
+            if let Err(error) = response.and_then(BufferedResponse::require_success) {
                 tracing::debug!(peer = peer.name, %error, "the peer did not accept the drain mark");
             }
         }))
@@ -157,20 +157,20 @@ impl Aegis {
     }
 
     /// Returns this node's entry in the member list of `peer`, or `None` if it is not listed.
-    pub async fn peer_view(&self, peer: &Peer) -> Result<Option<Seen>, Error> {
+    pub async fn peer_view(&self, peer: &Peer) -> Result<Option<PeerView>, Error> {
         let path = "/api/v1/cluster/peers";
-        let answer = self
-            .ask(Method::GET, &peer.address, path)
+        let response = self
+            .send(Method::GET, &peer.address, path)
             .await?
-            .success()?;
-        let list = answer.json()?;
-        let not_understood = |why: &str| Error::NotUnderstood {
-            url: answer.url.clone(),
+            .require_success()?;
+        let list = response.json()?;
+        let invalid_response = |why: &str| Error::InvalidResponse {
+            url: response.url.clone(),
             why: why.to_owned(),
         };
         let rows = list
             .as_array()
-            .ok_or_else(|| not_understood("expected a list"))?;
+            .ok_or_else(|| invalid_response("expected a list"))?;
         // Without `--node-id`, Aegis gets a new id at each start, and the old row remains.
         let Settings {
             node_id,
@@ -187,64 +187,74 @@ impl Aegis {
             return Ok(None);
         };
         let last_seen_ms = own["last_seen"].as_u64();
-        Ok(Some(Seen {
+        Ok(Some(PeerView {
             online: own["status"] == "Online",
             last_seen_ms: last_seen_ms
-                .ok_or_else(|| not_understood("`last_seen` is not a number"))?,
+                .ok_or_else(|| invalid_response("`last_seen` is not a number"))?,
         }))
     }
 
     /// Creates a backup under `backups/` in the data directory and returns its ID. The backup is
     /// encrypted if the server has a key, and otherwise unencrypted, like the data itself.
     pub async fn back_up(&self) -> Result<String, Error> {
-        match self.back_up_as(true).await {
-            Err(Error::SaidNo { message, .. }) if message.contains(NO_KEY) => {
-                self.back_up_as(false).await
+        match self.request_backup(true).await {
+            Err(Error::Rejected { message, .. }) if message.contains(NO_KEY) => {
+                self.request_backup(false).await
             }
-            made => made,
+            result => result,
         }
     }
 
-    async fn back_up_as(&self, encrypt: bool) -> Result<String, Error> {
+    async fn request_backup(&self, encrypt: bool) -> Result<String, Error> {
         let body = json!({ "encrypt": encrypt });
-        let shaped = |request: RequestBuilder| {
+        let customize = |request: RequestBuilder| {
             request
                 .json(&body)
                 .timeout(DATABASE_BACKUP_MAX.as_duration())
         };
         let (address, path) = (&self.settings.address, "/api/v1/admin/backup");
-        let answer = self.ask_with(Method::POST, address, path, shaped).await?;
-        let said = answer.json().unwrap_or_default();
-        match (said["backup"]["id"].as_str(), said["error"].as_str()) {
-            (Some(id), _) if said["success"] == true => Ok(id.to_owned()),
-            (_, Some(message)) => Err(Error::SaidNo {
-                url: answer.url,
+        let response = self
+            .send_with(Method::POST, address, path, customize)
+            .await?;
+        let response_body = response.json().unwrap_or_default();
+        match (
+            response_body["backup"]["id"].as_str(),
+            response_body["error"].as_str(),
+        ) {
+            (Some(id), _) if response_body["success"] == true => Ok(id.to_owned()),
+            (_, Some(message)) => Err(Error::Rejected {
+                url: response.url,
                 message: message.to_owned(),
             }),
-            _ => Err(Error::NotUnderstood {
-                url: answer.success()?.url,
+            _ => Err(Error::InvalidResponse {
+                url: response.require_success()?.url,
                 why: "the backup ID is missing".to_owned(),
             }),
         }
     }
 
-    async fn ask(&self, method: Method, address: &str, path: &str) -> Result<Answer, Error> {
-        self.ask_with(method, address, path, |request| request)
+    async fn send(
+        &self,
+        method: Method,
+        address: &str,
+        path: &str,
+    ) -> Result<BufferedResponse, Error> {
+        self.send_with(method, address, path, |request| request)
             .await
     }
 
     /// Sends a request, after letting the closure customize it. Logs in first if credentials are
     /// configured, and logs in again once if the cached token is rejected.
-    async fn ask_with(
+    async fn send_with(
         &self,
         method: Method,
         address: &str,
         path: &str,
-        shaped: impl Fn(RequestBuilder) -> RequestBuilder,
-    ) -> Result<Answer, Error> {
+        customize: impl Fn(RequestBuilder) -> RequestBuilder,
+    ) -> Result<BufferedResponse, Error> {
         let url = self.url(address, path);
         let request = |token: Option<&Secret>| {
-            let request = shaped(self.client.request(method.clone(), &url));
+            let request = customize(self.client.request(method.clone(), &url));
             let request = match token {
                 Some(token) => request.bearer_auth(token.reveal()),
                 None => request,
@@ -254,11 +264,11 @@ impl Aegis {
         let Some(credentials) = &self.credentials else {
             return request(None).await;
         };
-        let known = self.tokens().get(address).cloned();
-        if let Some(token) = known {
-            let answer = request(Some(&token)).await?;
-            if answer.status != StatusCode::UNAUTHORIZED {
-                return Ok(answer);
+        let cached = self.tokens().get(address).cloned();
+        if let Some(token) = cached {
+            let response = request(Some(&token)).await?;
+            if response.status != StatusCode::UNAUTHORIZED {
+                return Ok(response);
             }
         }
         let token = self.log_in(address, credentials).await?;
@@ -269,15 +279,15 @@ impl Aegis {
     async fn log_in(&self, address: &str, credentials: &Credentials) -> Result<Secret, Error> {
         let url = self.url(address, "/api/v1/auth/login");
         let body = json!({ "username": credentials.username, "password": credentials.password });
-        let answer = call::send(self.client.post(&url).json(&body), &url).await?;
-        if !answer.status.is_success() {
+        let response = call::send(self.client.post(&url).json(&body), &url).await?;
+        if !response.status.is_success() {
             return Err(Error::LoginRefused {
                 url,
-                status: answer.status.as_u16(),
+                status: response.status.as_u16(),
             });
         }
-        let token = answer.json()?["token"].as_str().map(Secret::from);
-        token.ok_or_else(|| Error::NotUnderstood {
+        let token = response.json()?["token"].as_str().map(Secret::from);
+        token.ok_or_else(|| Error::InvalidResponse {
             url,
             why: "the token is missing".to_owned(),
         })
@@ -293,26 +303,26 @@ impl Aegis {
 }
 
 /// Checks an Aegis `/health` URL, which needs no login.
-pub async fn look(client: &Client, url: &str) -> HealthSample {
-    let answer = match call::send(client.get(url), url).await {
-        Ok(answer) => answer,
-        Err(error) => return HealthSample::sick(error.to_string()),
+pub async fn check_health(client: &Client, url: &str) -> HealthSample {
+    let response = match call::send(client.get(url), url).await {
+        Ok(response) => response,
+        Err(error) => return HealthSample::unhealthy(error.to_string()),
     };
-    match answer.json() {
-        Ok(body) => judge(answer.status, &body),
-        Err(error) => HealthSample::sick(error.to_string()),
+    match response.json() {
+        Ok(body) => parse_health(response.status, &body),
+        Err(error) => HealthSample::unhealthy(error.to_string()),
     }
 }
 
 /// Interprets a health response. Only HTTP 200 with the status `healthy` and a version counts as
 /// healthy.
-fn judge(status: StatusCode, body: &Value) -> HealthSample {
+fn parse_health(status: StatusCode, body: &Value) -> HealthSample {
     let version = body["version"].as_str().map(str::to_owned);
-    let word = body["status"].as_str();
-    let detail = match (status.as_u16(), word, &version) {
+    let reported_status = body["status"].as_str();
+    let detail = match (status.as_u16(), reported_status, &version) {
         (200, Some("healthy"), Some(_)) => "healthy".to_owned(),
         (200, Some("healthy"), None) => "reported healthy without a version".to_owned(),
-        (200, Some(word), _) => format!("reported status {word}"),
+        (200, Some(reported_status), _) => format!("reported status {reported_status}"),
         (200, None, _) => "the health response has no status".to_owned(),
         (status, ..) => format!("HTTP status {status}"),
     };
@@ -332,13 +342,13 @@ fn is_path_segment(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn judged(status: u16, body: Value) -> HealthSample {
-        judge(StatusCode::from_u16(status).unwrap(), &body)
+    fn parse(status: u16, body: Value) -> HealthSample {
+        parse_health(StatusCode::from_u16(status).unwrap(), &body)
     }
 
     #[test]
-    fn only_the_known_words_are_healthy() {
-        let good = judged(200, json!({ "status": "healthy", "version": "0.3.0" }));
+    fn only_healthy_status_with_version_is_healthy() {
+        let good = parse(200, json!({ "status": "healthy", "version": "0.3.0" }));
         assert_eq!(
             (good.healthy, good.version.as_deref()),
             (true, Some("0.3.0"))
@@ -352,12 +362,12 @@ mod tests {
             (200, json!("healthy")),
             (200, json!(null)),
         ] {
-            assert!(!judged(status, body.clone()).healthy, "{status} {body}");
+            assert!(!parse(status, body.clone()).healthy, "{status} {body}");
         }
     }
 
     #[test]
-    fn what_the_adapter_holds_does_not_print_itself() {
+    fn debug_output_hides_password_and_tokens() {
         let settings = Settings {
             address: "127.0.0.1:1".to_owned(),
             node_id: "node-1".to_owned(),
@@ -380,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_id_cannot_leave_its_place_in_a_path() {
+    fn node_id_must_be_a_single_path_segment() {
         for bad in ["", "..", "a/b", "a b", "a%2fb", "a?b"] {
             assert!(!is_path_segment(bad), "{bad}");
         }
@@ -388,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_two_lines_and_never_shown() {
+    fn credentials_file_needs_two_lines_and_stays_secret() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("user");
         std::fs::write(&path, "admin\ncorrect horse battery\n").unwrap();

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use aegis_updates_core::base::address::without_secrets;
+use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::limits::DATABASE_BACKUP_MAX;
-use aegis_updates_http_client::Trust;
+use aegis_updates_http_client::TlsTrust;
 use reqwest::{Client, Method};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::counter::Counter;
-use super::call::{self, Answer};
+use super::call::{self, BufferedResponse};
 use super::{Error, Flush, HealthSample};
 use crate::inventory::{Count, Inventory};
 
@@ -87,7 +87,7 @@ impl Http {
         for (model, counter) in &settings.inventory {
             counter.check(model)?;
         }
-        let client = call::client(settings.timeout, Trust::Nobody)?;
+        let client = call::client(settings.timeout, TlsTrust::NoCertificates)?;
         Ok(Self { settings, client })
     }
 
@@ -98,9 +98,9 @@ impl Http {
     /// Checks the database's health. A healthy response has an expected status and a JSON body with
     /// a version.
     pub async fn health(&self) -> HealthSample {
-        match self.expected(&self.settings.health).await {
-            Ok(answer) => self.read_version(&answer),
-            Err(error) => HealthSample::sick(error.to_string()),
+        match self.call(&self.settings.health).await {
+            Ok(response) => self.read_version(&response),
+            Err(error) => HealthSample::unhealthy(error.to_string()),
         }
     }
 
@@ -111,7 +111,7 @@ impl Http {
     pub async fn inventory(&self) -> Inventory {
         let mut inventory = Inventory::default();
         for (model, counter) in self.counters() {
-            let response = self.expected(&counter.endpoint()).await;
+            let response = self.call(&counter.endpoint()).await;
             let count = match response.and_then(|response| response.json()) {
                 Ok(body) => counter.read(model, &body),
                 Err(error) => Some(Count::Unknown(error.to_string())),
@@ -127,7 +127,7 @@ impl Http {
 
     pub async fn safe_to_stop(&self) -> Result<(), String> {
         match &self.settings.safe_to_stop {
-            Some(endpoint) => match self.expected(endpoint).await {
+            Some(endpoint) => match self.call(endpoint).await {
                 Ok(_) => Ok(()),
                 Err(error) => Err(error.to_string()),
             },
@@ -136,11 +136,11 @@ impl Http {
     }
 
     pub async fn drain(&self) -> Result<(), Error> {
-        self.call_if_there(&self.settings.drain).await
+        self.call_if_configured(&self.settings.drain).await
     }
 
     pub async fn undrain(&self) -> Result<(), Error> {
-        self.call_if_there(&self.settings.undrain).await
+        self.call_if_configured(&self.settings.undrain).await
     }
 
     pub const fn can_delegate(&self) -> bool {
@@ -148,33 +148,33 @@ impl Http {
     }
 
     pub async fn delegate(&self) -> Result<(), Error> {
-        self.call_if_there(&self.settings.delegate).await
+        self.call_if_configured(&self.settings.delegate).await
     }
 
     pub async fn back_up(&self) -> Result<String, Error> {
-        let endpoint = self.settings.backup.as_ref().ok_or(Error::AdapterCannot {
+        let endpoint = self.settings.backup.as_ref().ok_or(Error::Unsupported {
             what: "create a backup; set `database.http.backup` to its backup endpoint",
         })?;
-        let answer = self
-            .expected_within(endpoint, DATABASE_BACKUP_MAX.as_duration())
+        let response = self
+            .call_with_timeout(endpoint, DATABASE_BACKUP_MAX.as_duration())
             .await?;
-        let said = answer.json().unwrap_or_default();
+        let body = response.json().unwrap_or_default();
         let mut names = ["/id", "/backup/id"].into_iter();
-        let name = names.find_map(|pointer| said.pointer(pointer)?.as_str());
+        let name = names.find_map(|pointer| body.pointer(pointer)?.as_str());
         Ok(name.unwrap_or("unnamed").to_owned())
     }
 
     pub async fn flush(&self) -> Result<Flush, Error> {
         match &self.settings.flush {
-            Some(endpoint) => self.expected(endpoint).await.map(|_| Flush::Done),
-            None => Ok(Flush::ByStop),
+            Some(endpoint) => self.call(endpoint).await.map(|_| Flush::Done),
+            None => Ok(Flush::OnStop),
         }
     }
 
-    fn read_version(&self, answer: &Answer) -> HealthSample {
-        let body = match answer.json() {
+    fn read_version(&self, response: &BufferedResponse) -> HealthSample {
+        let body = match response.json() {
             Ok(body) => body,
-            Err(error) => return HealthSample::sick(error.to_string()),
+            Err(error) => return HealthSample::unhealthy(error.to_string()),
         };
         let pointer = &self.settings.version_pointer;
         match body.pointer(pointer).and_then(Value::as_str) {
@@ -183,43 +183,46 @@ impl Http {
                 version: Some(version.to_owned()),
                 detail: "healthy".to_owned(),
             },
-            None => HealthSample::sick(format!("the response has no version string at {pointer}")),
+            None => {
+                HealthSample::unhealthy(format!("the response has no version string at {pointer}"))
+            }
         }
     }
 
-    async fn call_if_there(&self, endpoint: &Option<Endpoint>) -> Result<(), Error> {
+    async fn call_if_configured(&self, endpoint: &Option<Endpoint>) -> Result<(), Error> {
         match endpoint {
-            Some(endpoint) => self.expected(endpoint).await.map(drop),
+            Some(endpoint) => self.call(endpoint).await.map(drop),
             None => Ok(()),
         }
     }
 
     /// Calls `endpoint`, and fails unless it returns one of its expected statuses.
-    async fn expected(&self, endpoint: &Endpoint) -> Result<Answer, Error> {
-        self.expected_within(endpoint, self.settings.timeout).await
+    async fn call(&self, endpoint: &Endpoint) -> Result<BufferedResponse, Error> {
+        self.call_with_timeout(endpoint, self.settings.timeout)
+            .await
     }
 
-    async fn expected_within(
+    async fn call_with_timeout(
         &self,
         endpoint: &Endpoint,
         timeout: Duration,
-    ) -> Result<Answer, Error> {
+    ) -> Result<BufferedResponse, Error> {
         let request = self.client.request(endpoint.method()?, &endpoint.url);
-        let url = without_secrets(&endpoint.url);
-        let answer = call::send(request.timeout(timeout), &url).await?;
-        if endpoint.statuses.contains(&answer.status.as_u16()) {
-            return Ok(answer);
+        let url = redact_url(&endpoint.url);
+        let response = call::send(request.timeout(timeout), &url).await?;
+        if endpoint.statuses.contains(&response.status.as_u16()) {
+            return Ok(response);
         }
         Err(Error::UnexpectedStatus {
             url,
-            status: answer.status.as_u16(),
+            status: response.status.as_u16(),
         })
     }
 }
 
 impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&without_secrets(&self.url))
+        f.write_str(&redact_url(&self.url))
     }
 }
 

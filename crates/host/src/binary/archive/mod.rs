@@ -20,27 +20,27 @@ use sha2::{Digest as _, Sha256};
 use zip::ZipArchive;
 
 use super::fetch::source::RELEASE_MAX;
-use super::install::copy::Steady;
-use super::{Error, Fault, elf};
+use super::install::copy::ThrottledWriter;
+use super::{ArchiveFault, Error, elf};
 use crate::files;
 use crate::files::at;
 
-const NAMES: [&str; 5] = [".tar.gz", ".tgz", ".tar.zst", ".zip", ".tar"];
+const EXTENSIONS: [&str; 5] = [".tar.gz", ".tgz", ".tar.zst", ".zip", ".tar"];
 /// The magic bytes that identify an uncompressed tar archive.
-const TAR: [u8; 5] = *b"ustar";
-const TAR_AT: u64 = 257;
+const TAR_MAGIC: [u8; 5] = *b"ustar";
+const TAR_MAGIC_OFFSET: u64 = 257;
 pub(super) const CHUNK: usize = 256 << 10;
 
 /// Whether the path of `url` ends in an archive extension.
-pub fn is_called_one(url: &str) -> bool {
+pub fn has_archive_extension(url: &str) -> bool {
     let path = url.split(['?', '#']).next().unwrap_or_default();
     let path = path.to_ascii_lowercase();
-    NAMES.iter().any(|end| path.ends_with(end))
+    EXTENSIONS.iter().any(|end| path.ends_with(end))
 }
 
 /// An archive format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ArchiveFormat {
     Gzip,
     Zstandard,
     Zip,
@@ -49,21 +49,21 @@ pub(super) enum Kind {
 }
 
 /// Whether `file` starts with an archive's magic bytes. Also works on a partial download.
-pub fn is_one(file: &File) -> bool {
-    kind(file).is_some()
+pub fn is_archive(file: &File) -> bool {
+    detect_format(file).is_some()
 }
 
-pub(super) fn kind(file: &File) -> Option<Kind> {
+pub(super) fn detect_format(file: &File) -> Option<ArchiveFormat> {
     let mut start = [0; 4];
     file.read_exact_at(&mut start, 0).ok()?;
     match start {
-        [0x1f, 0x8b, 8, _] => Some(Kind::Gzip),
-        [0x28, 0xb5, 0x2f, 0xfd] => Some(Kind::Zstandard),
-        [b'P', b'K', 3, 4] => Some(Kind::Zip),
+        [0x1f, 0x8b, 8, _] => Some(ArchiveFormat::Gzip),
+        [0x28, 0xb5, 0x2f, 0xfd] => Some(ArchiveFormat::Zstandard),
+        [b'P', b'K', 3, 4] => Some(ArchiveFormat::Zip),
         _ => {
-            let mut mark = [0; TAR.len()];
-            file.read_exact_at(&mut mark, TAR_AT).ok()?;
-            (mark == TAR).then_some(Kind::Tar)
+            let mut mark = [0; TAR_MAGIC.len()];
+            file.read_exact_at(&mut mark, TAR_MAGIC_OFFSET).ok()?;
+            (mark == TAR_MAGIC).then_some(ArchiveFormat::Tar)
         }
     }
 }
@@ -74,21 +74,21 @@ pub(super) fn kind(file: &File) -> Option<Kind> {
 /// digest, and the archive is kept. If there are several binaries, the one with the same file name
 /// as `installed` is selected.
 pub async fn program(file: PathBuf, digest: Digest, installed: PathBuf) -> Result<Digest, Error> {
-    files::off_runtime(move || {
+    files::run_blocking(move || {
         let archive = File::open(&file).map_err(at("open", &file));
         let archive = archive.map_err(Error::Staging)?;
-        if !is_one(&archive) {
+        if !is_archive(&archive) {
             return Ok(digest);
         }
         let called = Path::new(installed.file_name().unwrap_or_default());
-        let found = chosen(&archive, called).map_err(|why| Error::Archive {
-            fault: Fault::NoProgram,
+        let found = select_binary(&archive, called).map_err(|why| Error::Archive {
+            fault: ArchiveFault::NoBinary,
             why: why.to_string(),
         });
         let (_, found) = found?;
         let path = file.with_file_name(found.to_string());
-        let program = take_out(&archive, &file, &found)?;
-        let changed = || Error::ChangedUnderneath { path: file.clone() };
+        let program = extract_by_digest(&archive, &file, &found)?;
+        let changed = || Error::ModifiedConcurrently { path: file.clone() };
         let program = program.ok_or_else(changed)?;
         program
             .file
@@ -102,7 +102,7 @@ pub async fn program(file: PathBuf, digest: Digest, installed: PathBuf) -> Resul
 }
 
 /// A file that was extracted from an archive to a temporary path.
-pub struct TakenOut {
+pub struct ExtractedFile {
     pub path: PathBuf,
     pub file: File,
     pub size: u64,
@@ -110,32 +110,36 @@ pub struct TakenOut {
 
 /// Extracts the file with this digest to a temporary path next to `path`. Returns `None` if
 /// `archive` is not an archive or has no such file.
-pub fn take_out(archive: &File, path: &Path, digest: &Digest) -> Result<Option<TakenOut>, Error> {
-    if !is_one(archive) {
+pub fn extract_by_digest(
+    archive: &File,
+    path: &Path,
+    digest: &Digest,
+) -> Result<Option<ExtractedFile>, Error> {
+    if !is_archive(archive) {
         return Ok(None);
     }
-    let beside = files::beside(path, "", ".program");
+    let temp_path = files::beside(path, "", ".program");
     let file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(true)
         .mode(0o600)
-        .open(&beside)
-        .map_err(at("create", &beside))
+        .open(&temp_path)
+        .map_err(at("create", &temp_path))
         .map_err(Error::Staging)?;
-    let size = each_file(archive, |_, program| {
+    let size = for_each_file(archive, |_, program| {
         file.set_len(0)?;
         (&file).rewind()?;
-        let (found, size) = copied(program, &mut Steady::new(&file))?;
+        let (found, size) = copy_and_hash(program, &mut ThrottledWriter::new(&file))?;
         Ok((found == *digest).then_some(size))
     });
     if let Ok(Some(size)) = size {
-        let path = beside;
-        return Ok(Some(TakenOut { path, file, size }));
+        let path = temp_path;
+        return Ok(Some(ExtractedFile { path, file, size }));
     }
-    files::remove_durably(&beside).map_err(Error::Staging)?;
+    files::remove_durably(&temp_path).map_err(Error::Staging)?;
     match size {
-        Err(error) => Err(blame(&error, "write", &beside)),
+        Err(error) => Err(classify_error(&error, "write", &temp_path)),
         Ok(_) => Ok(None),
     }
 }
@@ -143,30 +147,30 @@ pub fn take_out(archive: &File, path: &Path, digest: &Digest) -> Result<Option<T
 /// A violation of the rules for archives, carried inside an `io::Error`.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
-struct Forbidden {
-    fault: Fault,
+struct Violation {
+    fault: ArchiveFault,
     why: String,
 }
 
-pub(super) fn forbidden(fault: Fault, why: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, Forbidden { fault, why })
+pub(super) fn violation(fault: ArchiveFault, why: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, Violation { fault, why })
 }
 
 /// Attributes an I/O error to either the local disk or the archive. The archive crates wrap the
 /// errors that they encounter, so this searches the whole source chain.
-pub(super) fn blame(error: &io::Error, doing: &'static str, path: &Path) -> Error {
-    let mut met: Option<&(dyn std::error::Error + 'static)> = Some(error);
-    let mut fault = Fault::Damaged;
-    while let Some(cause) = met {
-        if let Some(forbidden) = cause.downcast_ref::<Forbidden>() {
-            fault = forbidden.fault;
+pub(super) fn classify_error(error: &io::Error, doing: &'static str, path: &Path) -> Error {
+    let mut current: Option<&(dyn std::error::Error + 'static)> = Some(error);
+    let mut fault = ArchiveFault::Corrupt;
+    while let Some(cause) = current {
+        if let Some(violation) = cause.downcast_ref::<Violation>() {
+            fault = violation.fault;
         }
         let io = cause.downcast_ref::<io::Error>();
         if let Some(number) = io.and_then(io::Error::raw_os_error) {
             let system = io::Error::from_raw_os_error(number);
             return Error::Staging(at(doing, path)(system));
         }
-        met = match io.and_then(io::Error::get_ref) {
+        current = match io.and_then(io::Error::get_ref) {
             Some(inner) => Some(inner),
             None => cause.source(),
         };
@@ -177,35 +181,35 @@ pub(super) fn blame(error: &io::Error, doing: &'static str, path: &Path) -> Erro
 
 /// Why no binary could be selected from an archive.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unclear {
+pub enum SelectionError {
     #[error("it contains no binary for this platform")]
-    Nothing,
+    NoBinary,
     #[error("it contains several binaries ({found}); exactly one must be named {called}")]
     Several { found: String, called: String },
     #[error("{0}")]
-    Unread(String),
+    Unreadable(String),
 }
 
 /// Returns the path and digest of the archive's only binary for this architecture. If there are
 /// several, exactly one must be named `called`.
-pub fn chosen(archive: &File, called: &Path) -> Result<(PathBuf, Digest), Unclear> {
+pub fn select_binary(archive: &File, called: &Path) -> Result<(PathBuf, Digest), SelectionError> {
     let mut programs: Vec<(PathBuf, Digest)> = Vec::new();
-    let read = each_program(archive, |name, program| {
-        let (digest, _) = copied(program, &mut io::sink())?;
+    let read = for_each_binary(archive, |name, program| {
+        let (digest, _) = copy_and_hash(program, &mut io::sink())?;
         programs.push((name.to_owned(), digest));
         Ok(None::<()>)
     });
-    read.map_err(|error| Unclear::Unread(error.to_string()))?;
+    read.map_err(|error| SelectionError::Unreadable(error.to_string()))?;
     if let [only] = &programs[..] {
         return Ok(only.clone());
     }
     let mut same = programs.iter().filter(|(name, _)| name.ends_with(called));
     match (same.next(), same.next()) {
         (Some(found), None) => Ok(found.clone()),
-        _ if programs.is_empty() => Err(Unclear::Nothing),
+        _ if programs.is_empty() => Err(SelectionError::NoBinary),
         _ => {
             let names = programs.iter().map(|(name, _)| name.display().to_string());
-            Err(Unclear::Several {
+            Err(SelectionError::Several {
                 found: names.collect::<Vec<_>>().join(", "),
                 called: called.display().to_string(),
             })
@@ -214,7 +218,7 @@ pub fn chosen(archive: &File, called: &Path) -> Result<(PathBuf, Digest), Unclea
 }
 
 /// Copies `from` to `to`, and returns the content's digest and size.
-fn copied(from: &mut dyn Read, to: &mut dyn Write) -> io::Result<(Digest, u64)> {
+fn copy_and_hash(from: &mut dyn Read, to: &mut dyn Write) -> io::Result<(Digest, u64)> {
     let mut hasher = Sha256::new();
     let mut chunk = vec![0; CHUNK];
     let mut size = 0;
@@ -230,13 +234,13 @@ fn copied(from: &mut dyn Read, to: &mut dyn Write) -> io::Result<(Digest, u64)> 
 }
 
 /// Calls `visit` for each ELF file for this architecture, until it returns `Some`.
-fn each_program<T>(
+fn for_each_binary<T>(
     archive: &File,
     mut visit: impl FnMut(&Path, &mut dyn Read) -> io::Result<Option<T>>,
 ) -> io::Result<Option<T>> {
-    each_file(archive, |name, file| {
+    for_each_file(archive, |name, file| {
         let mut start = Vec::new();
-        file.take(elf::MACHINE_ENDS).read_to_end(&mut start)?;
+        file.take(elf::MACHINE_FIELD_END).read_to_end(&mut start)?;
         if elf::is_for_this_machine(&start) {
             visit(name, &mut start.chain(file))
         } else {
@@ -246,17 +250,17 @@ fn each_program<T>(
 }
 
 /// Calls `visit` for each regular file, until it returns `Some`. Skips links and devices.
-pub fn each_file<T>(
+pub fn for_each_file<T>(
     archive: &File,
     mut visit: impl FnMut(&Path, &mut dyn Read) -> io::Result<Option<T>>,
 ) -> io::Result<Option<T>> {
-    let mut left = RELEASE_MAX;
+    let mut remaining = RELEASE_MAX;
     let mut file = archive;
     file.seek(SeekFrom::Start(0))?;
     let reader = BufReader::with_capacity(CHUNK, file);
-    match kind(archive) {
+    match detect_format(archive) {
         None => Ok(None),
-        Some(Kind::Zip) => {
+        Some(ArchiveFormat::Zip) => {
             let mut zip = ZipArchive::new(reader)?;
             for index in 0..zip.len() {
                 let mut file = zip.by_index(index)?;
@@ -264,9 +268,9 @@ pub fn each_file<T>(
                 if !file.is_file() {
                     continue;
                 }
-                let mut file = Bounded {
+                let mut file = LimitedReader {
                     reader: &mut file,
-                    left: &mut left,
+                    remaining: &mut remaining,
                 };
                 if let Some(found) = visit(&name, &mut file)? {
                     return Ok(Some(found));
@@ -274,11 +278,11 @@ pub fn each_file<T>(
             }
             Ok(None)
         }
-        Some(packed) => {
-            let mut unpacked = plain_tar(packed, reader)?;
-            let mut tar = tar::Archive::new(Bounded {
+        Some(compression) => {
+            let mut unpacked = decompress_tar(compression, reader)?;
+            let mut tar = tar::Archive::new(LimitedReader {
                 reader: &mut unpacked,
-                left: &mut left,
+                remaining: &mut remaining,
             });
             for entry in tar.entries()? {
                 let mut entry = entry?;
@@ -297,29 +301,31 @@ pub fn each_file<T>(
 
 /// Wraps `reader` in the decompressor for a tar archive's format. Must not be called for a zip
 /// file.
-pub(super) fn plain_tar<'a>(
-    packed: Kind,
+pub(super) fn decompress_tar<'a>(
+    compression: ArchiveFormat,
     reader: impl BufRead + 'a,
 ) -> io::Result<Box<dyn Read + 'a>> {
-    Ok(match packed {
-        Kind::Gzip => Box::new(MultiGzDecoder::new(reader)),
-        Kind::Zstandard => Box::new(StreamingDecoder::new(reader).map_err(io::Error::other)?),
-        Kind::Tar | Kind::Zip => Box::new(reader),
+    Ok(match compression {
+        ArchiveFormat::Gzip => Box::new(MultiGzDecoder::new(reader)),
+        ArchiveFormat::Zstandard => {
+            Box::new(StreamingDecoder::new(reader).map_err(io::Error::other)?)
+        }
+        ArchiveFormat::Tar | ArchiveFormat::Zip => Box::new(reader),
     })
 }
 
 /// A reader that fails once it exceeds a byte budget, which guards against decompression bombs.
-pub(super) struct Bounded<'a> {
+pub(super) struct LimitedReader<'a> {
     pub reader: &'a mut dyn Read,
-    pub left: &'a mut u64,
+    pub remaining: &'a mut u64,
 }
 
-impl Read for Bounded<'_> {
+impl Read for LimitedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.reader.read(buffer)?;
-        *self.left = self.left.checked_sub(read as u64).ok_or_else(|| {
+        *self.remaining = self.remaining.checked_sub(read as u64).ok_or_else(|| {
             let why = format!("its unpacked size exceeds {RELEASE_MAX} bytes");
-            forbidden(Fault::Swells, why)
+            violation(ArchiveFault::TooLarge, why)
         })?;
         Ok(read)
     }

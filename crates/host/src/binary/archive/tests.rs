@@ -9,7 +9,7 @@ use super::*;
 
 /// Returns bytes that start like an ELF binary for this host and end with `last`, to make the
 /// digest unique.
-fn program(last: &str) -> Vec<u8> {
+fn fake_binary(last: &str) -> Vec<u8> {
     let mut bytes = fs::read("/proc/self/exe").unwrap();
     bytes.truncate(4096);
     bytes.extend_from_slice(last.as_bytes());
@@ -50,26 +50,26 @@ fn zipped(files: &[(&str, &[u8])]) -> File {
 }
 
 #[test]
-fn release_pages_call_them_so() {
+fn archive_urls_are_recognized_by_extension() {
     for one in [
         "https://a/b/server-1.0-linux.tar.gz",
         "https://a/x.ZIP?token=1",
         "file:///a.tar.zst",
     ] {
-        assert!(is_called_one(one), "{one}");
+        assert!(has_archive_extension(one), "{one}");
     }
     for other in [
         "https://a/server",
         "https://a.zip/server",
         "https://a/server?x=.zip",
     ] {
-        assert!(!is_called_one(other), "{other}");
+        assert!(!has_archive_extension(other), "{other}");
     }
 }
 
 #[test]
-fn the_only_program_is_meant_or_the_one_with_the_installed_one_s_name() {
-    let (server, tool) = (program("server"), program("tool"));
+fn selects_only_binary_or_the_one_with_installed_name() {
+    let (server, tool) = (fake_binary("server"), fake_binary("tool"));
     let notes: (&str, &[u8]) = ("README", b"to read");
     let installed = Path::new("server");
     let one = [notes, ("a/other-name", &server[..])];
@@ -80,47 +80,47 @@ fn the_only_program_is_meant_or_the_one_with_the_installed_one_s_name() {
         zipped(&one),
         zipped(&two),
     ] {
-        let found = chosen(&archive, installed).map(|(_, digest)| digest);
+        let found = select_binary(&archive, installed).map(|(_, digest)| digest);
         assert_eq!(found, Ok(Digest::of(&server)));
     }
-    let why = chosen(&zipped(&two), Path::new("else"))
+    let why = select_binary(&zipped(&two), Path::new("else"))
         .unwrap_err()
         .to_string();
     assert!(why.contains("a/tool, a/server"), "{why}");
-    let why = chosen(&tarball(&[notes], &[]), installed)
+    let why = select_binary(&tarball(&[notes], &[]), installed)
         .unwrap_err()
         .to_string();
     assert!(why.contains("no binary"), "{why}");
 }
 
 #[test]
-fn a_program_of_another_machine_is_none() {
-    let mut other = program("server");
+fn ignores_binaries_for_other_architectures() {
+    let mut other = fake_binary("server");
     other[18] ^= 0xff;
-    let own = program("server");
+    let own = fake_binary("server");
     let archive = zipped(&[("arm/server", &other), ("here/server", &own)]);
-    let found = chosen(&archive, Path::new("server")).unwrap();
+    let found = select_binary(&archive, Path::new("server")).unwrap();
     assert_eq!(found, (PathBuf::from("here/server"), Digest::of(&own)));
 }
 
 /// Path traversal, links and devices have no effect, because entries are selected by digest and
 /// only their content is copied.
 #[test]
-fn what_is_taken_out_lies_beside_the_archive_whatever_its_name_says() {
+fn extraction_ignores_entry_paths() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("inside").join("archive");
     fs::create_dir(path.parent().unwrap()).unwrap();
-    let (server, evil) = (program("server"), program("evil"));
+    let (server, evil) = (fake_binary("server"), fake_binary("evil"));
     let names = ["../evil", "/tmp/evil", "link/evil"];
     for name in names {
         let archive = tarball(&[(name, &evil), ("../server", &server)], &[("link", "..")]);
-        let taken = take_out(&archive, &path, &Digest::of(&server))
+        let extracted = extract_by_digest(&archive, &path, &Digest::of(&server))
             .unwrap()
             .unwrap();
-        assert_eq!(fs::read(&taken.path).unwrap(), server);
-        assert_eq!(taken.size, server.len() as u64);
-        fs::remove_file(taken.path).unwrap();
-        let other = take_out(&archive, &path, &Digest::of(b"else")).unwrap();
+        assert_eq!(fs::read(&extracted.path).unwrap(), server);
+        assert_eq!(extracted.size, server.len() as u64);
+        fs::remove_file(extracted.path).unwrap();
+        let other = extract_by_digest(&archive, &path, &Digest::of(b"else")).unwrap();
         assert!(other.is_none());
     }
     let left = fs::read_dir(directory.path()).unwrap().count();
@@ -129,20 +129,20 @@ fn what_is_taken_out_lies_beside_the_archive_whatever_its_name_says() {
 }
 
 #[test]
-fn half_an_archive_and_one_that_swells_are_refused() {
+fn truncated_and_oversized_archives_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("archive");
-    let server = program("server");
+    let server = fake_binary("server");
     let archive = tarball(&[("server", &server)], &[]);
     archive
         .set_len(archive.metadata().unwrap().len() / 2)
         .unwrap();
-    let broken = take_out(&archive, &path, &Digest::of(&server));
+    let broken = extract_by_digest(&archive, &path, &Digest::of(&server));
     assert!(matches!(broken, Err(Error::Archive { .. })));
     let mut left = 10;
-    let mut bounded = Bounded {
+    let mut bounded = LimitedReader {
         reader: &mut io::repeat(0),
-        left: &mut left,
+        remaining: &mut left,
     };
     let read = io::copy(&mut bounded, &mut io::sink());
     assert!(read.unwrap_err().to_string().contains("size exceeds"));

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::origin::Client;
 use super::source::{ArtifactSource, Limits, Transfer};
-use crate::binary::install::copy::Steady;
+use crate::binary::install::copy::ThrottledWriter;
 use crate::binary::{Error, archive, verify};
 use crate::files;
 use crate::files::at;
@@ -74,8 +74,8 @@ pub async fn download_from(
     expected: &Digest,
     limits: &Limits,
 ) -> Result<Downloaded, Error> {
-    if let Some(there) = held(directory, expected).await? {
-        return Ok(there);
+    if let Some(existing) = find_local(directory, expected).await? {
+        return Ok(existing);
     }
     let path = directory.join(expected.to_string());
     let received = timeout(limits.deadline, receive(source, &path, limits)).await;
@@ -85,24 +85,24 @@ pub async fn download_from(
             deadline: limits.deadline,
         })
     });
-    let whole = match received {
-        Ok(whole) => whole,
+    let complete = match received {
+        Ok(complete) => complete,
         Err(error) => {
             if !matches!(error, Error::Busy { .. }) {
-                forget(&path).await;
+                remove_partial(&path).await;
             }
             return Err(error);
         }
     };
     let (expected, name) = (*expected, PathBuf::from(source.name()));
-    files::off_runtime(move || whole.keep(path, &name, &expected)).await
+    files::run_blocking(move || complete.verify_and_store(path, &name, &expected)).await
 }
 
 /// Returns the file with this digest if `directory` already has an intact copy.
-pub async fn held(directory: &Path, expected: &Digest) -> Result<Option<Downloaded>, Error> {
+pub async fn find_local(directory: &Path, expected: &Digest) -> Result<Option<Downloaded>, Error> {
     let path = directory.join(expected.to_string());
-    let there = already_there(&path, expected).await?;
-    Ok(there.map(|size| Downloaded {
+    let existing = verified_size(&path, expected).await?;
+    Ok(existing.map(|size| Downloaded {
         path,
         size,
         fetched: false,
@@ -110,18 +110,18 @@ pub async fn held(directory: &Path, expected: &Digest) -> Result<Option<Download
 }
 
 /// Removes the partial download for `path`. It is never reused, and it may have filled the disk.
-async fn forget(path: &Path) {
+async fn remove_partial(path: &Path) {
     let part = files::beside(path, ".", ".part");
-    let removed = files::off_runtime(move || files::remove_durably(&part)).await;
+    let removed = files::run_blocking(move || files::remove_durably(&part)).await;
     if let Err(error) = removed {
         tracing::warn!(%error, "failed to remove a partial download");
     }
 }
 
 /// Returns the file's size if it exists and matches `expected`. Removes a corrupt file.
-async fn already_there(path: &Path, expected: &Digest) -> Result<Option<u64>, Error> {
+async fn verified_size(path: &Path, expected: &Digest) -> Result<Option<u64>, Error> {
     let (path, expected) = (path.to_owned(), *expected);
-    files::off_runtime(move || {
+    files::run_blocking(move || {
         match fs::metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(Error::Staging(at("stat", &path)(error))),
@@ -143,7 +143,11 @@ async fn already_there(path: &Path, expected: &Digest) -> Result<Option<u64>, Er
 }
 
 /// Streams `source` into the partial file for `path`, which a blocking task writes and hashes.
-async fn receive(source: &dyn ArtifactSource, path: &Path, limits: &Limits) -> Result<Part, Error> {
+async fn receive(
+    source: &dyn ArtifactSource,
+    path: &Path,
+    limits: &Limits,
+) -> Result<PartialFile, Error> {
     let (chunks, inbox) = mpsc::channel(CHUNKS_IN_FLIGHT);
     let part = files::beside(path, ".", ".part");
     let writer = tokio::task::spawn_blocking(move || write(part, inbox));
@@ -162,16 +166,16 @@ async fn receive(source: &dyn ArtifactSource, path: &Path, limits: &Limits) -> R
 }
 
 /// A `.part` file, locked so that no second download of the same artifact can write to it.
-struct Part {
+struct PartialFile {
     path: PathBuf,
     file: File,
     digest: Digest,
     size: u64,
     /// The content starts with `<`, so it is probably an HTML page and cannot be a binary.
-    is_page: bool,
+    is_web_page: bool,
 }
 
-fn write(path: PathBuf, mut chunks: mpsc::Receiver<Bytes>) -> Result<Part, Error> {
+fn write(path: PathBuf, mut chunks: mpsc::Receiver<Bytes>) -> Result<PartialFile, Error> {
     let file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -192,50 +196,55 @@ fn write(path: PathBuf, mut chunks: mpsc::Receiver<Bytes>) -> Result<Part, Error
     fail_point("download.created");
     let mut hasher = Sha256::new();
     let mut size = 0;
-    let mut is_page = false;
-    let mut steady = Steady::new(&file);
+    let mut is_web_page = false;
+    let mut throttled = ThrottledWriter::new(&file);
     while let Some(chunk) = chunks.blocking_recv() {
-        steady
+        throttled
             .write_all(&chunk)
             .map_err(at("write", &path))
             .map_err(Error::Staging)?;
         hasher.update(&chunk);
-        is_page |= size == 0 && chunk.trim_ascii_start().starts_with(b"<");
+        is_web_page |= size == 0 && chunk.trim_ascii_start().starts_with(b"<");
         size += chunk.len() as u64;
     }
-    Ok(Part {
+    Ok(PartialFile {
         path,
         file,
         digest: Digest::from_bytes(hasher.finalize().into()),
         size,
-        is_page,
+        is_web_page,
     })
 }
 
-impl Part {
+impl PartialFile {
     /// Verifies the digest and moves the file to `path`. On a mismatch, tries to extract the
     /// expected file from it as an archive. `name` identifies the source in errors.
-    fn keep(mut self, path: PathBuf, name: &Path, expected: &Digest) -> Result<Downloaded, Error> {
+    fn verify_and_store(
+        mut self,
+        path: PathBuf,
+        name: &Path,
+        expected: &Digest,
+    ) -> Result<Downloaded, Error> {
         if self.digest != *expected {
-            let inside = archive::take_out(&self.file, &self.path, expected);
+            let inside = archive::extract_by_digest(&self.file, &self.path, expected);
             files::remove_durably(&self.path).map_err(Error::Staging)?;
             if let Some(program) = inside? {
                 self.path = program.path;
                 self.file = program.file;
                 self.size = program.size;
-                return self.settle(path);
+                return self.persist(path);
             }
-            if self.is_page {
+            if self.is_web_page {
                 let url = name.display().to_string();
                 return Err(Error::WebPage { url });
             }
             return Err(Error::mismatch(name, expected, self.digest));
         }
-        self.settle(path)
+        self.persist(path)
     }
 
     /// Syncs the file and renames it to `path`.
-    fn settle(self, path: PathBuf) -> Result<Downloaded, Error> {
+    fn persist(self, path: PathBuf) -> Result<Downloaded, Error> {
         fail_point("download.whole");
         self.file
             .sync_all()

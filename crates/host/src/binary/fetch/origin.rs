@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::address::without_secrets;
+use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::plans::origins::{NotAllowed, Origins, same_origin, taker};
+use aegis_updates_core::plans::origins::{NotAllowed, Origins, same_origin, upload_node};
 use aegis_updates_http_client as outgoing;
-use aegis_updates_http_client::Trust;
+use aegis_updates_http_client::TlsTrust;
 use futures_util::future::BoxFuture;
 use hyper::body::Bytes;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, LOCATION, RANGE};
@@ -20,9 +20,9 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, timeout};
 use url::Url;
 
-use super::reach::{Header, Proxies, Reach, headers_for};
-use super::source::{ArtifactSource, FROM_ORIGIN, Received, Transfer};
-use super::trouble::{Trouble, called};
+use super::reach::{FetchConfig, Proxies, ScopedHeader, headers_for};
+use super::source::{ArtifactSource, ByteCounter, FROM_ORIGIN, Transfer};
+use super::trouble::{FetchError, endpoint_name};
 use crate::binary::Error;
 use crate::files::at;
 
@@ -30,7 +30,7 @@ use crate::files::at;
 const REDIRECTS_MAX: usize = 5;
 /// Delay between attempts to resume an interrupted download. The transfer's minimum rate limits how
 /// long the attempts continue.
-const ASKED_AGAIN: Duration = Duration::from_secs(1);
+const RESUME_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Downloads releases from an allow list of origins, over HTTP, over HTTPS or from `file://` URLs.
 ///
@@ -40,9 +40,9 @@ pub struct Client {
     http: reqwest::Client,
     origins: Origins,
     proxies: Proxies,
-    headers: Vec<Header>,
+    headers: Vec<ScopedHeader>,
     /// How long to wait for the response headers.
-    patience: Duration,
+    response_timeout: Duration,
 }
 
 /// The allowed URL of one artifact, usable as an `ArtifactSource`.
@@ -50,7 +50,7 @@ pub struct Origin<'a> {
     client: &'a Client,
     url: Url,
     /// The URL without secrets, for logs and errors.
-    shown: String,
+    display_url: String,
 }
 
 impl Client {
@@ -65,7 +65,11 @@ impl Client {
     ///
     /// Returns an error if the proxy address is invalid, if the CA file or the headers file is
     /// unreadable or malformed, or if the HTTP client cannot be created.
-    pub fn new(origins: Origins, reach: &Reach, connect_timeout: Duration) -> Result<Self, Error> {
+    pub fn new(
+        origins: Origins,
+        reach: &FetchConfig,
+        connect_timeout: Duration,
+    ) -> Result<Self, Error> {
         let proxies = reach.proxies(|name| std::env::var(name).ok());
         let build = |trust| {
             let builder = outgoing::builder(trust)
@@ -76,13 +80,13 @@ impl Client {
         // A host with no CA certificates can still download over plain HTTP and from files.
         let http = match build(reach.trust()?)? {
             Ok(http) => Ok(http),
-            Err(_) => build(Trust::Nobody)?,
+            Err(_) => build(TlsTrust::NoCertificates)?,
         };
         let http = http.map_err(|error| Error::Origin {
             url: "release downloads".to_owned(),
             doing: "create the HTTP client for",
-            trouble: Trouble::Other {
-                why: outgoing::cause(&error),
+            trouble: FetchError::Other {
+                why: outgoing::root_cause(&error),
             },
         })?;
         Ok(Self {
@@ -90,7 +94,7 @@ impl Client {
             origins,
             headers: reach.headers()?,
             proxies,
-            patience: connect_timeout.mul_f32(1.5),
+            response_timeout: connect_timeout.mul_f32(1.5),
         })
     }
 
@@ -105,7 +109,7 @@ impl Client {
     /// responds with an error status, or if a local file is inaccessible.
     pub async fn size(&self, url: &str) -> Result<Option<u64>, Error> {
         let origin = self.at(url)?;
-        if origin.taker().is_some() {
+        if origin.upload_node().is_some() {
             return Ok(None);
         }
         if origin.url.scheme() == "file" {
@@ -116,16 +120,16 @@ impl Client {
                 .map(|file| Some(file.len()))
                 .map_err(Error::Staging);
         }
-        let size = |answer: &Response| {
-            let length = answer.headers().get(CONTENT_LENGTH);
+        let size = |response: &Response| {
+            let length = response.headers().get(CONTENT_LENGTH);
             length.and_then(|value| value.to_str().ok()?.parse().ok())
         };
-        let answered = match origin.ask(Method::HEAD, 0).await {
+        let head_result = match origin.request(Method::HEAD, 0).await {
             Err(Error::OriginRefused { .. }) => None,
-            answered => size(&answered?),
+            head_result => size(&head_result?),
         };
-        match answered {
-            None => Ok(size(&origin.ask(Method::GET, 0).await?)),
+        match head_result {
+            None => Ok(size(&origin.request(Method::GET, 0).await?)),
             known => Ok(known),
         }
     }
@@ -139,41 +143,41 @@ impl Client {
         Ok(Origin {
             client: self,
             url: self.origins.check(url)?,
-            shown: without_secrets(url),
+            display_url: redact_url(url),
         })
     }
 
     /// Sends one request for the content from byte offset `from`, without following redirects.
-    async fn send(&self, method: Method, url: &Url, from: u64) -> Result<Response, Trouble> {
+    async fn send(&self, method: Method, url: &Url, from: u64) -> Result<Response, FetchError> {
         let request = self.http.request(method, url.clone());
         let mut request = request.headers(headers_for(&self.headers, url));
         if from > 0 {
             request = request.header(RANGE, format!("bytes={from}-"));
         }
         let request = request.send();
-        let proxy = self.proxies.towards(url);
-        match timeout(self.patience, request).await {
-            Ok(answer) => answer.map_err(|error| Trouble::of(&error, url, proxy)),
-            Err(_) => Err(Trouble::Silent {
-                at: called(url, proxy.as_deref()),
-                within: self.patience,
+        let proxy = self.proxies.for_url(url);
+        match timeout(self.response_timeout, request).await {
+            Ok(response) => response.map_err(|error| FetchError::classify(&error, url, proxy)),
+            Err(_) => Err(FetchError::ResponseTimeout {
+                at: endpoint_name(url, proxy.as_deref()),
+                within: self.response_timeout,
             }),
         }
     }
 }
 
 impl ArtifactSource for Origin<'_> {
-    fn received(&self) -> &'static Received {
+    fn counter(&self) -> &'static ByteCounter {
         &FROM_ORIGIN
     }
 
     fn name(&self) -> &str {
-        &self.shown
+        &self.display_url
     }
 
     fn send<'a>(&'a self, to: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>> {
         match self.url.scheme() {
-            "file" => Box::pin(self.read(to)),
+            "file" => Box::pin(self.read_local_file(to)),
             _ => Box::pin(self.fetch(to)),
         }
     }
@@ -181,42 +185,42 @@ impl ArtifactSource for Origin<'_> {
 
 impl Origin<'_> {
     /// For an `upload://` URL, returns the node that received the upload.
-    pub fn taker(&self) -> Option<NodeName> {
-        taker(&self.url)
+    pub fn upload_node(&self) -> Option<NodeName> {
+        upload_node(&self.url)
     }
 
     /// Sends a request and follows redirects until it gets a successful response.
-    async fn ask(&self, method: Method, from: u64) -> Result<Response, Error> {
+    async fn request(&self, method: Method, from: u64) -> Result<Response, Error> {
         let mut url = self.url.clone();
         for _ in 0..=REDIRECTS_MAX {
-            let answer = self.client.send(method.clone(), &url, from).await;
-            let answer = answer.map_err(|trouble| Error::Origin {
-                url: without_secrets(url.as_str()),
+            let response = self.client.send(method.clone(), &url, from).await;
+            let response = response.map_err(|trouble| Error::Origin {
+                url: redact_url(url.as_str()),
                 doing: "fetch",
                 trouble,
             })?;
-            if answer.status().is_success() {
-                return Ok(answer);
+            if response.status().is_success() {
+                return Ok(response);
             }
-            url = self.next(&url, &answer)?;
+            url = self.redirect_target(&url, &response)?;
         }
         Err(Error::TooManyRedirects {
-            url: self.shown.clone(),
+            url: self.display_url.clone(),
             max: REDIRECTS_MAX,
         })
     }
 
     /// Returns the target of a redirect. Fails if the response is not a redirect or the target is
     /// not allowed.
-    fn next(&self, from: &Url, answer: &Response) -> Result<Url, Error> {
-        let status = answer.status();
-        let location = answer.headers().get(LOCATION);
+    fn redirect_target(&self, from: &Url, response: &Response) -> Result<Url, Error> {
+        let status = response.status();
+        let location = response.headers().get(LOCATION);
         let location = location.filter(|_| status.is_redirection());
         let Some(target) = location.and_then(|to| from.join(to.to_str().ok()?).ok()) else {
             return Err(Error::OriginRefused {
-                url: without_secrets(from.as_str()),
+                url: redact_url(from.as_str()),
                 status: status.as_u16(),
-                proxy: self.client.proxies.towards(from),
+                proxy: self.client.proxies.for_url(from),
             });
         };
         if same_origin(from, &target) {
@@ -227,22 +231,22 @@ impl Origin<'_> {
                 self.client.origins.check(target.as_str())
             }
             _ => Err(NotAllowed {
-                url: without_secrets(target.as_str()),
+                url: redact_url(target.as_str()),
                 why: "a redirect must use HTTP or HTTPS and must not downgrade to HTTP; use the file's direct URL"
                     .to_owned(),
             }),
         };
         allowed.map_err(|refused| Error::RedirectRefused {
-            url: without_secrets(from.as_str()),
+            url: redact_url(from.as_str()),
             refused,
         })
     }
 
     /// Streams the file over HTTP, and resumes with a range request if the connection breaks.
     async fn fetch(&self, to: &mut Transfer) -> Result<(), Error> {
-        let mut response = to.paced(self.ask(Method::GET, 0)).await??;
-        to.expect(response.content_length())?;
-        let mut broke_off = 0;
+        let mut response = to.paced(self.request(Method::GET, 0)).await??;
+        to.check_size(response.content_length())?;
+        let mut last_failure_offset = 0;
         loop {
             let error = match to.paced(response.chunk()).await? {
                 Ok(Some(chunk)) => {
@@ -258,18 +262,18 @@ impl Origin<'_> {
             // Resume only if the last attempt made progress. Otherwise treat the failure as
             // permanent.
             let from = to.size();
-            let goes_on = from > broke_off;
-            broke_off = from;
-            let rest = if goes_on {
-                to.paced(self.rest(from)).await?
+            let made_progress = from > last_failure_offset;
+            last_failure_offset = from;
+            let rest = if made_progress {
+                to.paced(self.resume(from)).await?
             } else {
                 None
             };
             response = rest.ok_or_else(|| Error::Origin {
-                url: self.shown.clone(),
+                url: self.display_url.clone(),
                 doing: "read the response from",
-                trouble: Trouble::Other {
-                    why: outgoing::cause(&error),
+                trouble: FetchError::Other {
+                    why: outgoing::root_cause(&error),
                 },
             })?;
         }
@@ -277,27 +281,28 @@ impl Origin<'_> {
 
     /// Requests the content from byte offset `from`, and retries while the origin is unreachable.
     /// Returns `None` if the origin rejects or ignores the range request.
-    async fn rest(&self, from: u64) -> Option<Response> {
+    async fn resume(&self, from: u64) -> Option<Response> {
         loop {
-            let answer = match self.ask(Method::GET, from).await {
-                Ok(answer) => answer,
+            let response = match self.request(Method::GET, from).await {
+                Ok(response) => response,
                 Err(Error::Origin { .. }) => {
-                    sleep(ASKED_AGAIN).await;
+                    sleep(RESUME_RETRY_DELAY).await;
                     continue;
                 }
                 Err(_) => return None,
             };
-            let range = answer.headers().get(CONTENT_RANGE);
+            let range = response.headers().get(CONTENT_RANGE);
             let range = range.and_then(|range| range.to_str().ok());
-            let is_rest = range.is_some_and(|range| range.starts_with(&format!("bytes {from}-")));
-            return is_rest.then_some(answer);
+            let is_requested_range =
+                range.is_some_and(|range| range.starts_with(&format!("bytes {from}-")));
+            return is_requested_range.then_some(response);
         }
     }
 
     /// Streams the local file of a `file://` URL.
-    async fn read(&self, to: &mut Transfer) -> Result<(), Error> {
+    async fn read_local_file(&self, to: &mut Transfer) -> Result<(), Error> {
         let source = self.url.to_file_path().map_err(|()| NotAllowed {
-            url: self.shown.clone(),
+            url: self.display_url.clone(),
             why: "it is not a local file path".to_owned(),
         })?;
         let mut file = tokio::fs::File::open(&source)
@@ -309,11 +314,11 @@ impl Origin<'_> {
         // A device or a pipe could produce data forever.
         if !metadata.is_file() {
             return Err(Error::UrlNotAllowed(NotAllowed {
-                url: self.shown.clone(),
+                url: self.display_url.clone(),
                 why: "it is not a regular file".to_owned(),
             }));
         }
-        to.expect(Some(metadata.len()))?;
+        to.check_size(Some(metadata.len()))?;
         loop {
             let mut chunk = vec![0; 256 * 1024];
             let read = file

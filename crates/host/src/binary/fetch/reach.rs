@@ -8,10 +8,10 @@ use std::fmt;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::base::address::without_secrets;
+use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::plans::origins::Origins;
-use aegis_updates_http_client::{Named, Trust};
+use aegis_updates_http_client::{TlsTrust, TrustedCertificates};
 use hyper_util::client::proxy::matcher::Matcher;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{ClientBuilder, NoProxy, Proxy};
@@ -24,7 +24,7 @@ use crate::binary::Error;
 /// download.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Reach {
+pub struct FetchConfig {
     /// Proxy URL, as `http://user:password@host:port`. Defaults to `HTTPS_PROXY`, `HTTP_PROXY` or
     /// `ALL_PROXY`. `NO_PROXY` applies in both cases.
     pub proxy: Option<String>,
@@ -60,58 +60,60 @@ pub struct Proxies {
     http: String,
     https: String,
     /// Comma-separated hosts that bypass the proxy.
-    direct: String,
+    no_proxy: String,
 }
 
 /// A secret request header, and the URLs that it may be sent to.
 #[derive(Clone)]
-pub struct Header {
-    of: Origins,
+pub struct ScopedHeader {
+    scope: Origins,
     name: HeaderName,
     value: HeaderValue,
 }
 
-impl Reach {
+impl FetchConfig {
     pub fn hide_secrets(&mut self) {
-        self.proxy = self.proxy.as_deref().map(without_secrets);
+        self.proxy = self.proxy.as_deref().map(redact_url);
     }
 
     /// Resolves the proxies from the configuration and the environment. `variable` looks up an
     /// environment variable.
     pub fn proxies(&self, variable: impl Fn(&str) -> Option<String>) -> Proxies {
-        let said = |name: &str| variable(name).or_else(|| variable(&name.to_ascii_lowercase()));
+        let env_var = |name: &str| variable(name).or_else(|| variable(&name.to_ascii_lowercase()));
         let proxy_for = |name| {
-            let proxy = self.proxy.clone().or_else(|| said(name));
-            proxy.or_else(|| said("ALL_PROXY")).unwrap_or_default()
+            let proxy = self.proxy.clone().or_else(|| env_var(name));
+            proxy.or_else(|| env_var("ALL_PROXY")).unwrap_or_default()
         };
         Proxies {
             http: proxy_for("HTTP_PROXY"),
             https: proxy_for("HTTPS_PROXY"),
             // A proxy cannot reach this host's loopback addresses.
-            direct: format!(
+            no_proxy: format!(
                 "localhost,127.0.0.0/8,::1,{}",
-                said("NO_PROXY").unwrap_or_default()
+                env_var("NO_PROXY").unwrap_or_default()
             ),
         }
     }
 
     /// Returns the certificates to trust for HTTPS origins.
-    pub fn trust(&self) -> Result<Trust, Error> {
+    pub fn trust(&self) -> Result<TlsTrust, Error> {
         let Some(path) = &self.ca_file else {
-            return Ok(Trust::System);
+            return Ok(TlsTrust::System);
         };
-        let refused = |why| refused("ca_file", format!("{}: {why}", path.display()));
-        let pem = std::fs::read(path).map_err(|error| refused(error.to_string()))?;
-        Ok(Trust::Named(Named::beside_system(&pem).map_err(refused)?))
+        let invalid = |why| invalid("ca_file", format!("{}: {why}", path.display()));
+        let pem = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
+        Ok(TlsTrust::Custom(
+            TrustedCertificates::with_system_roots(&pem).map_err(invalid)?,
+        ))
     }
 
     /// Reads and parses `headers_file`.
-    pub fn headers(&self) -> Result<Vec<Header>, Error> {
+    pub fn headers(&self) -> Result<Vec<ScopedHeader>, Error> {
         let Some(path) = &self.headers_file else {
             return Ok(Vec::new());
         };
         read_headers(path)
-            .map_err(|why| refused("headers_file", format!("{}{why}", path.display())))
+            .map_err(|why| invalid("headers_file", format!("{}{why}", path.display())))
     }
 }
 
@@ -124,24 +126,24 @@ impl Proxies {
         for (make, address) in both.into_iter().filter(|(_, address)| !address.is_empty()) {
             let proxy = make(address).map_err(|_| {
                 let why = "the proxy address (from this setting or HTTPS_PROXY) must have the form http://host:port";
-                refused("proxy", why.to_owned())
+                invalid("proxy", why.to_owned())
             })?;
-            builder = builder.proxy(proxy.no_proxy(NoProxy::from_string(&self.direct)));
+            builder = builder.proxy(proxy.no_proxy(NoProxy::from_string(&self.no_proxy)));
         }
         Ok(builder)
     }
 
     /// Returns the `host:port` of the proxy for `url`, or `None` for a direct connection.
-    pub fn towards(&self, url: &Url) -> Option<String> {
+    pub fn for_url(&self, url: &Url) -> Option<String> {
         let rules = Matcher::builder();
-        let rules = rules.http(&self.http).https(&self.https).no(&self.direct);
+        let rules = rules.http(&self.http).https(&self.https).no(&self.no_proxy);
         let proxy = rules.build().intercept(&url.as_str().parse().ok()?)?;
         Some(proxy.uri().authority()?.to_string())
     }
 }
 
 /// Omits the proxy URL, which may contain a password.
-impl fmt::Debug for Reach {
+impl fmt::Debug for FetchConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reach")
             .field("ca_file", &self.ca_file)
@@ -159,13 +161,13 @@ impl fmt::Debug for Reach {
 }
 
 /// Selects the headers that may be sent to `url`. Called again for each redirect target.
-pub fn headers_for(headers: &[Header], url: &Url) -> HeaderMap {
-    let own = headers.iter().filter(|header| header.of.covers(url));
+pub fn headers_for(headers: &[ScopedHeader], url: &Url) -> HeaderMap {
+    let own = headers.iter().filter(|header| header.scope.covers(url));
     own.map(|header| (header.name.clone(), header.value.clone()))
         .collect()
 }
 
-fn read_headers(path: &Path) -> Result<Vec<Header>, String> {
+fn read_headers(path: &Path) -> Result<Vec<ScopedHeader>, String> {
     let text = std::fs::read_to_string(path).map_err(|error| format!(": {error}"))?;
     let lines = (1..).zip(text.lines().map(str::trim));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
@@ -178,82 +180,92 @@ fn read_headers(path: &Path) -> Result<Vec<Header>, String> {
         .collect()
 }
 
-fn header(line: &str) -> Option<Header> {
-    let (place, header) = line.split_once(char::is_whitespace)?;
+fn header(line: &str) -> Option<ScopedHeader> {
+    let (url_prefix, header) = line.split_once(char::is_whitespace)?;
     let (name, value) = header.split_once(':')?;
     // Reject a bare scheme such as `https://`, which would send the secret to every host.
-    let of = Origins::parse([place])
+    let scope = Origins::parse([url_prefix])
         .ok()
-        .filter(|_| !place.ends_with("://"))?;
+        .filter(|_| !url_prefix.ends_with("://"))?;
     let mut value = HeaderValue::from_str(value.trim()).ok()?;
     value.set_sensitive(true);
     let name = name.trim().parse().ok()?;
-    Some(Header { of, name, value })
+    Some(ScopedHeader { scope, name, value })
 }
 
-fn refused(key: &'static str, why: String) -> Error {
-    Error::Reach { key, why }
+fn invalid(key: &'static str, why: String) -> Error {
+    Error::InvalidConfig { key, why }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn towards(reach: &Reach, variables: &[(&str, &str)], url: &str) -> Option<String> {
+    fn resolve_proxy(
+        config: &FetchConfig,
+        variables: &[(&str, &str)],
+        url: &str,
+    ) -> Option<String> {
         let variable = |name: &str| {
             let known = variables.iter().find(|(known, _)| *known == name);
             known.map(|(_, value)| (*value).to_owned())
         };
         let url = Url::parse(url).unwrap();
-        reach.proxies(variable).towards(&url)
+        config.proxies(variable).for_url(&url)
     }
 
     #[test]
-    fn proxy_and_private_ca_the_configured_proxy_comes_before_the_environments() {
-        let none = Reach::default();
-        let own = Reach {
+    fn configured_proxy_overrides_the_environment() {
+        let none = FetchConfig::default();
+        let own = FetchConfig {
             proxy: Some("http://u:horse@own:3128".to_owned()),
-            ..Reach::default()
+            ..FetchConfig::default()
         };
         let usual = [
             ("https_proxy", "http://usual:8080"),
             ("NO_PROXY", "near.example"),
         ];
         let origin = "https://releases.example/a";
-        assert_eq!(towards(&none, &[], origin), None);
+        assert_eq!(resolve_proxy(&none, &[], origin), None);
         assert_eq!(
-            towards(&none, &usual, origin).as_deref(),
+            resolve_proxy(&none, &usual, origin).as_deref(),
             Some("usual:8080")
         );
-        assert_eq!(towards(&own, &usual, origin).as_deref(), Some("own:3128"));
+        assert_eq!(
+            resolve_proxy(&own, &usual, origin).as_deref(),
+            Some("own:3128")
+        );
         for direct in [
             "https://near.example/a",
             "https://127.0.0.1:1/a",
             "http://localhost/a",
         ] {
-            assert_eq!(towards(&own, &usual, direct), None, "{direct}");
+            assert_eq!(resolve_proxy(&own, &usual, direct), None, "{direct}");
         }
-        assert_eq!(towards(&none, &usual, "http://releases.example/a"), None);
+        assert_eq!(
+            resolve_proxy(&none, &usual, "http://releases.example/a"),
+            None
+        );
     }
 
     #[test]
-    fn a_header_is_its_hosts_own() {
+    fn header_is_sent_only_to_its_host() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("headers");
-        let reach = Reach {
+        let config = FetchConfig {
             headers_file: Some(path.clone()),
-            ..Reach::default()
+            ..FetchConfig::default()
         };
         let text = "# GitLab\n\nhttps://gitlab.example/ PRIVATE-TOKEN: horse\r\n";
         std::fs::write(&path, text).unwrap();
-        let headers = reach.headers().unwrap();
+        let headers = config.headers().unwrap();
         let count = |url| headers_for(&headers, &Url::parse(url).unwrap()).len();
         assert_eq!(count("https://gitlab.example/a"), 1);
         assert_eq!(count("https://assets.example/a"), 0);
         assert_eq!(count("http://gitlab.example/a"), 0);
         for bad in ["https:// Token: horse", "Token: horse", "https://a/ horse"] {
             std::fs::write(&path, format!("\n{bad}\n")).unwrap();
-            let text = reach.headers().err().unwrap().to_string();
+            let text = config.headers().err().unwrap().to_string();
             assert!(text.contains("line 2") && !text.contains("horse"), "{text}");
         }
     }

@@ -20,28 +20,28 @@ use futures_util::stream::{self, StreamExt as _};
 use hyper::body::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::download::{Downloaded, download_from, held};
-use super::source::{ArtifactSource, FROM_MEMBER, Limits, RELEASE_MAX, Received, Transfer};
-use super::trouble::Trouble;
+use super::download::{Downloaded, download_from, find_local};
+use super::source::{ArtifactSource, ByteCounter, FROM_MEMBER, Limits, RELEASE_MAX, Transfer};
+use super::trouble::FetchError;
 use crate::binary::{Client, Error, archive};
 use crate::files;
-use crate::files::off_runtime;
-use crate::link::Link;
+use crate::files::run_blocking;
+use crate::link::ClusterLink;
 
 /// Maximum size of one piece. Encrypting it must not delay a Raft heartbeat.
 const PIECE_MAX: usize = 256 << 10;
 /// How long a request waits for more bytes to arrive before it gets an empty piece.
-const MORE_WITHIN: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for a member to start its own download before trying another source.
-const BEGINS_WITHIN: Duration = Duration::from_secs(5);
-const ASKED_AGAIN: Duration = Duration::from_millis(200);
+const FIRST_PIECE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a member has to report whether it has a binary. An unresponsive member is skipped.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
-const ASKED_AT_ONCE: usize = 32;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_CONCURRENT_QUERIES: usize = 32;
 /// An offset past the end of any release. The piece at this offset has no bytes, and its `size`
 /// shows whether the member has the complete file.
-pub const BEHIND_ALL: u64 = RELEASE_MAX;
+pub const OFFSET_PAST_END: u64 = RELEASE_MAX;
 
 /// A range of bytes from a file that a member has or is still downloading.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,101 +54,105 @@ pub struct Piece {
 
 /// The file that a host fetches, identified by its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub enum FetchTarget {
     /// A binary. If it arrives in an archive, it is extracted.
-    Program(Digest),
+    Binary(Digest),
     /// An archive that is stored as it is, for a multi-file release.
     Archive(Digest),
 }
 
-impl Wanted {
+impl FetchTarget {
     /// Selects `archive` if the release is unpacked as a whole, and the binary otherwise.
     pub const fn of(program: Digest, archive: Option<Digest>) -> Self {
         match archive {
             Some(archive) => Self::Archive(archive),
-            None => Self::Program(program),
+            None => Self::Binary(program),
         }
     }
 
     pub const fn digest(&self) -> &Digest {
         match self {
-            Self::Program(digest) | Self::Archive(digest) => digest,
+            Self::Binary(digest) | Self::Archive(digest) => digest,
         }
     }
 }
 
 /// This process's active downloads, by destination path. A `.part` file alone does not show whether
 /// more bytes will arrive, because a crash may have left it behind.
-static ARRIVING: Mutex<BTreeMap<PathBuf, Wanted>> = Mutex::new(BTreeMap::new());
+static ACTIVE_DOWNLOADS: Mutex<BTreeMap<PathBuf, FetchTarget>> = Mutex::new(BTreeMap::new());
 
 /// Registers a download as active until it is dropped.
-struct Arrives(PathBuf);
+struct DownloadGuard(PathBuf);
 
-impl Arrives {
-    fn at(directory: &Path, wanted: Wanted) -> Self {
+impl DownloadGuard {
+    fn register(directory: &Path, wanted: FetchTarget) -> Self {
         let path = directory.join(wanted.digest().to_string());
-        arriving(|all| all.insert(path.clone(), wanted));
+        with_active_downloads(|all| all.insert(path.clone(), wanted));
         Self(path)
     }
 }
 
-impl Drop for Arrives {
+impl Drop for DownloadGuard {
     fn drop(&mut self) {
-        arriving(|all| all.remove(&self.0));
+        with_active_downloads(|all| all.remove(&self.0));
     }
 }
 
-fn arriving<T>(act: impl FnOnce(&mut BTreeMap<PathBuf, Wanted>) -> T) -> T {
-    act(&mut ARRIVING.lock().unwrap_or_else(PoisonError::into_inner))
+fn with_active_downloads<T>(act: impl FnOnce(&mut BTreeMap<PathBuf, FetchTarget>) -> T) -> T {
+    act(&mut ACTIVE_DOWNLOADS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner))
 }
 
 /// Fetches a file into `directory`. Tries this node's parent in the tree, then any member that has
 /// the complete file, and finally the origin at `url`.
 pub async fn fetch(
-    link: &dyn Link,
+    link: &dyn ClusterLink,
     client: &Client,
     url: &str,
     directory: &Path,
-    wanted: Wanted,
+    wanted: FetchTarget,
     limits: &Limits,
 ) -> Result<Downloaded, Error> {
-    let _arrives = Arrives::at(directory, wanted);
+    let _guard = DownloadGuard::register(directory, wanted);
     let expected = wanted.digest();
     let end = Instant::now() + limits.deadline;
     // Give a member only part of the remaining time, so that a deliberately slow one leaves time
     // for the next source.
-    let within = |part: u32| Limits {
+    let share_of_limits = |part: u32| Limits {
         deadline: end.saturating_duration_since(Instant::now()) / part,
         ..limits.clone()
     };
-    let mut left_out = Vec::new();
-    while let Some(name) = link.sender(&left_out) {
-        let member = Member {
+    let mut excluded = Vec::new();
+    while let Some(name) = link.choose_source_peer(&excluded) {
+        let member = MemberSource {
             link,
             name: &name,
             digest: *expected,
         };
-        match download_from(&member, directory, expected, &within(2)).await {
-            Err(error) if !is_own(&error) => {
+        match download_from(&member, directory, expected, &share_of_limits(2)).await {
+            Err(error) if !is_local_error(&error) => {
                 tracing::warn!(member = %name, %error, "failed to fetch the release from a member; trying another source");
-                left_out.push(name);
+                excluded.push(name);
             }
             done => return done,
         }
     }
     // Prefer a copy in the cluster. It saves a download, and this host may be unable to reach the
     // origin.
-    if let Some(found) = any_of(link, &left_out, directory, expected, &within(2)).await? {
+    if let Some(found) =
+        fetch_from_any_member(link, &excluded, directory, expected, &share_of_limits(2)).await?
+    {
         return Ok(found);
     }
     let origin = client.at(url)?;
-    if origin.taker().is_none() {
-        return download_from(&origin, directory, expected, &within(1)).await;
+    if origin.upload_node().is_none() {
+        return download_from(&origin, directory, expected, &share_of_limits(1)).await;
     }
     Err(Error::Origin {
         url: url.to_owned(),
         doing: "fetch the release from",
-        trouble: Trouble::Other {
+        trouble: FetchError::Other {
             why: "no member has the file any more; upload it again with `aegis-updates roll VERSION --file FILE`"
                 .to_owned(),
         },
@@ -158,45 +162,45 @@ pub async fn fetch(
 /// Fetches a previous binary from any member that has it. A rebuilt host has no backups of its own
 /// to roll back to.
 pub async fn found(
-    link: &dyn Link,
+    link: &dyn ClusterLink,
     directory: &Path,
     expected: &Digest,
     limits: &Limits,
 ) -> Option<Downloaded> {
-    let found = any_of(link, &[], directory, expected, limits);
+    let found = fetch_from_any_member(link, &[], directory, expected, limits);
     found.await.ok().flatten()
 }
 
 /// Returns the local copy, or fetches the file from any member that has all of it. Returns `None`
 /// if no member could provide it, and an error only for a local problem.
-async fn any_of(
-    link: &dyn Link,
-    left_out: &[NodeName],
+async fn fetch_from_any_member(
+    link: &dyn ClusterLink,
+    excluded: &[NodeName],
     directory: &Path,
     expected: &Digest,
     limits: &Limits,
 ) -> Result<Option<Downloaded>, Error> {
-    if let Some(own) = held(directory, expected).await? {
+    if let Some(own) = find_local(directory, expected).await? {
         return Ok(Some(own));
     }
     let peers = link.peers().into_iter();
     let names = peers.filter_map(|peer| peer.name.parse::<NodeName>().ok());
-    let names = names.filter(|name| !left_out.contains(name));
-    let asked = names.map(|name| async {
-        let has = has_it(link, &name, *expected).await;
+    let names = names.filter(|name| !excluded.contains(name));
+    let queries = names.map(|name| async {
+        let has = has_complete_file(link, &name, *expected).await;
         has.then_some(name)
     });
-    let mut holders = pin!(stream::iter(asked).buffer_unordered(ASKED_AT_ONCE));
+    let mut holders = pin!(stream::iter(queries).buffer_unordered(MAX_CONCURRENT_QUERIES));
     while let Some(holder) = holders.next().await {
         let Some(name) = holder else { continue };
-        let member = Member {
+        let member = MemberSource {
             link,
             name: &name,
             digest: *expected,
         };
         match download_from(&member, directory, expected, limits).await {
             Ok(found) => return Ok(Some(found)),
-            Err(error) if is_own(&error) => return Err(error),
+            Err(error) if is_local_error(&error) => return Err(error),
             Err(error) => {
                 tracing::warn!(member = %name, %error, "failed to fetch the binary from a member that has it")
             }
@@ -206,50 +210,59 @@ async fn any_of(
 }
 
 /// Whether the member has the complete file. A member that is still downloading reports no size.
-async fn has_it(link: &dyn Link, name: &NodeName, digest: Digest) -> bool {
-    let answer = timeout(ANSWERS_WITHIN, link.piece(name, digest, BEHIND_ALL)).await;
-    matches!(answer, Ok(Ok(Piece { size: Some(_), .. })))
+async fn has_complete_file(link: &dyn ClusterLink, name: &NodeName, digest: Digest) -> bool {
+    let response = timeout(
+        QUERY_TIMEOUT,
+        link.fetch_piece(name, digest, OFFSET_PAST_END),
+    )
+    .await;
+    matches!(response, Ok(Ok(Piece { size: Some(_), .. })))
 }
 
 /// Whether the error is a problem on this host, which another source would not fix.
-fn is_own(error: &Error) -> bool {
+fn is_local_error(error: &Error) -> bool {
     matches!(
         error,
-        Error::Staging(_) | Error::NoRoom(_) | Error::Busy { .. }
+        Error::Staging(_) | Error::NoSpace(_) | Error::Busy { .. }
     )
 }
 
 /// Serves a piece of the file with this digest, starting at `offset`. Downloads go to the first of
 /// `directories`. Returns `None` if the file is neither present nor being downloaded.
 pub async fn piece(directories: [&Path; 2], digest: Digest, offset: u64) -> Option<Piece> {
-    let whole = directories.map(|directory| directory.join(digest.to_string()));
-    let part = files::beside(&whole[0], ".", ".part");
-    let end = Instant::now() + MORE_WITHIN;
+    let complete = directories.map(|directory| directory.join(digest.to_string()));
+    let part = files::beside(&complete[0], ".", ".part");
+    let end = Instant::now() + LONG_POLL_TIMEOUT;
     loop {
-        let arrives = arriving(|all| all.get(&whole[0]).copied());
-        let (whole, part) = (whole.clone(), part.clone());
-        let found = off_runtime(move || lies(&whole, &part, arrives, offset)).await?;
-        let is_answer = !found.bytes.is_empty() || found.size.is_some() || offset >= BEHIND_ALL;
-        if is_answer || Instant::now() >= end {
+        let active = with_active_downloads(|all| all.get(&complete[0]).copied());
+        let (complete, part) = (complete.clone(), part.clone());
+        let found = run_blocking(move || read_available(&complete, &part, active, offset)).await?;
+        let is_ready = !found.bytes.is_empty() || found.size.is_some() || offset >= OFFSET_PAST_END;
+        if is_ready || Instant::now() >= end {
             return Some(found);
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Reads from the complete file if there is one, and otherwise from the active download. Blocking.
-fn lies(whole: &[PathBuf], part: &Path, arrives: Option<Wanted>, offset: u64) -> Option<Piece> {
-    if let Some(file) = whole.iter().find_map(|path| File::open(path).ok()) {
+fn read_available(
+    complete: &[PathBuf],
+    part: &Path,
+    active: Option<FetchTarget>,
+    offset: u64,
+) -> Option<Piece> {
+    if let Some(file) = complete.iter().find_map(|path| File::open(path).ok()) {
         let size = file.metadata().ok()?.len();
         let bytes = read(&file, offset)?;
         let size = Some(size);
         return Some(Piece { bytes, size });
     }
-    let is_program = matches!(arrives?, Wanted::Program(_));
+    let is_program = matches!(active?, FetchTarget::Binary(_));
     // The download may not have created its file yet.
     let bytes = match File::open(part) {
         // Do not serve an archive's bytes to a member that wants the binary inside it.
-        Ok(file) if !(is_program && archive::is_one(&file)) => read(&file, offset)?,
+        Ok(file) if !(is_program && archive::is_archive(&file)) => read(&file, offset)?,
         _ => Bytes::new(),
     };
     Some(Piece { bytes, size: None })
@@ -263,35 +276,35 @@ fn read(file: &File, offset: u64) -> Option<Bytes> {
 }
 
 /// Fetches a file from another member, piece by piece.
-struct Member<'a> {
-    link: &'a dyn Link,
+struct MemberSource<'a> {
+    link: &'a dyn ClusterLink,
     name: &'a NodeName,
     digest: Digest,
 }
 
-impl Member<'_> {
+impl MemberSource<'_> {
     /// Requests a piece. The first one is retried, because the member may learn of the plan
     /// slightly later than this host.
     async fn piece(&self, offset: u64) -> Result<Piece, Error> {
-        let end = Instant::now() + BEGINS_WITHIN;
+        let end = Instant::now() + FIRST_PIECE_TIMEOUT;
         loop {
-            match self.link.piece(self.name, self.digest, offset).await {
+            match self.link.fetch_piece(self.name, self.digest, offset).await {
                 Ok(piece) => return Ok(piece),
                 Err(why) if offset > 0 || Instant::now() >= end => {
                     return Err(Error::Origin {
                         url: self.name.to_string(),
                         doing: "fetch the release from",
-                        trouble: Trouble::Other { why },
+                        trouble: FetchError::Other { why },
                     });
                 }
-                Err(_) => sleep(ASKED_AGAIN).await,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         }
     }
 }
 
-impl ArtifactSource for Member<'_> {
-    fn received(&self) -> &'static Received {
+impl ArtifactSource for MemberSource<'_> {
+    fn counter(&self) -> &'static ByteCounter {
         &FROM_MEMBER
     }
 
@@ -305,9 +318,9 @@ impl ArtifactSource for Member<'_> {
             loop {
                 let piece = to.paced(self.piece(offset)).await??;
                 offset += piece.bytes.len() as u64;
-                to.expect(piece.size)?;
-                let is_whole = piece.size.is_some_and(|size| offset >= size);
-                if !piece.bytes.is_empty() && !to.push(piece.bytes).await? || is_whole {
+                to.check_size(piece.size)?;
+                let is_complete = piece.size.is_some_and(|size| offset >= size);
+                if !piece.bytes.is_empty() && !to.push(piece.bytes).await? || is_complete {
                     return Ok(());
                 }
             }
@@ -319,9 +332,9 @@ impl ArtifactSource for Member<'_> {
 /// origin. Each node has at most two children, so no host sends the file more than twice, whatever
 /// the cluster's size.
 pub fn sender<'a>(nodes: &[&'a NodeName], own: &NodeName) -> Option<&'a NodeName> {
-    let place = nodes.iter().position(|name| *name == own)?;
-    let before = place.checked_sub(1)? / 2;
-    nodes.get(before).copied()
+    let position = nodes.iter().position(|name| *name == own)?;
+    let parent = position.checked_sub(1)? / 2;
+    nodes.get(parent).copied()
 }
 
 #[cfg(test)]
@@ -329,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_reads_the_origin_and_nobody_sends_to_more_than_two() {
+    fn tree_has_one_root_and_at_most_two_children() {
         let names: Vec<NodeName> = (100..200)
             .map(|number| format!("n{number}").parse().unwrap())
             .collect();
@@ -337,26 +350,26 @@ mod tests {
         let senders: Vec<_> = nodes.iter().map(|own| sender(&nodes, own)).collect();
         assert_eq!(senders.iter().filter(|sender| sender.is_none()).count(), 1);
         for name in &nodes {
-            let behind = senders.iter().filter(|sender| **sender == Some(name));
-            assert!(behind.count() <= 2);
+            let children = senders.iter().filter(|sender| **sender == Some(name));
+            assert!(children.count() <= 2);
         }
     }
 
     #[tokio::test]
-    async fn a_piece_is_of_the_whole_file_or_of_what_is_there_of_it_yet() {
-        let (staged, kept) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let directories = [staged.path(), kept.path()];
+    async fn pieces_come_from_complete_file_or_active_download() {
+        let (staged, backups) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let directories = [staged.path(), backups.path()];
         let digest = Digest::of(b"whole");
-        let whole = kept.path().join(digest.to_string());
+        let complete = backups.path().join(digest.to_string());
         assert_eq!(piece(directories, digest, 0).await, None);
         let path = staged.path().join(digest.to_string());
         std::fs::write(files::beside(&path, ".", ".part"), "wh").unwrap();
         assert_eq!(piece(directories, digest, 0).await, None, "left by a crash");
-        let arrives = Arrives::at(staged.path(), Wanted::Program(digest));
+        let active = DownloadGuard::register(staged.path(), FetchTarget::Binary(digest));
         let found = piece(directories, digest, 1).await.unwrap();
         assert_eq!((&found.bytes[..], found.size), (&b"h"[..], None));
-        drop(arrives);
-        std::fs::write(whole, "whole").unwrap();
+        drop(active);
+        std::fs::write(complete, "whole").unwrap();
         let found = piece(directories, digest, 2).await.unwrap();
         assert_eq!((&found.bytes[..], found.size), (&b"ole"[..], Some(5)));
     }

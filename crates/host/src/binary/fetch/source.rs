@@ -19,17 +19,17 @@ use crate::binary::Error;
 pub const RELEASE_MAX: u64 = 4 << 30;
 
 /// Counts the bytes that this process has received from one kind of source, for the metrics.
-pub struct Received {
+pub struct ByteCounter {
     pub source: &'static str,
     bytes: AtomicU64,
 }
 
-pub static FROM_ORIGIN: Received = Received::of("origin");
-pub static FROM_MEMBER: Received = Received::of("member");
-pub static FROM_UPLOAD: Received = Received::of("upload");
+pub static FROM_ORIGIN: ByteCounter = ByteCounter::new("origin");
+pub static FROM_MEMBER: ByteCounter = ByteCounter::new("member");
+pub static FROM_UPLOAD: ByteCounter = ByteCounter::new("upload");
 
-impl Received {
-    const fn of(source: &'static str) -> Self {
+impl ByteCounter {
+    const fn new(source: &'static str) -> Self {
         let bytes = AtomicU64::new(0);
         Self { source, bytes }
     }
@@ -42,7 +42,7 @@ impl Received {
 /// A place that an artifact's bytes can be read from.
 pub trait ArtifactSource: Send + Sync {
     /// Returns the byte counter for this kind of source.
-    fn received(&self) -> &'static Received;
+    fn counter(&self) -> &'static ByteCounter;
 
     /// Returns the name to show in errors and logs.
     fn name(&self) -> &str;
@@ -52,7 +52,7 @@ pub trait ArtifactSource: Send + Sync {
 }
 
 /// Reads a small artifact into memory.
-pub async fn whole(source: &dyn ArtifactSource, limits: &Limits) -> Result<Vec<u8>, Error> {
+pub async fn read_to_vec(source: &dyn ArtifactSource, limits: &Limits) -> Result<Vec<u8>, Error> {
     let (chunks, mut inbox) = mpsc::channel(1);
     let mut transfer = Transfer::new(source, limits, chunks);
     let sending = async move { source.send(&mut transfer).await };
@@ -104,26 +104,26 @@ impl Default for Limits {
 /// A transfer in progress. Forwards chunks to the receiver, and fails if the source sends too much
 /// or too slowly.
 pub struct Transfer {
-    from: String,
-    counted: &'static Received,
+    source_name: String,
+    counter: &'static ByteCounter,
     limits: Limits,
     chunks: mpsc::Sender<Bytes>,
     size: u64,
     window_end: Instant,
     /// Bytes received in the current rate window.
-    received: u64,
+    window_bytes: u64,
 }
 
 impl Transfer {
     pub fn new(source: &dyn ArtifactSource, limits: &Limits, chunks: mpsc::Sender<Bytes>) -> Self {
         Self {
-            from: source.name().to_owned(),
-            counted: source.received(),
+            source_name: source.name().to_owned(),
+            counter: source.counter(),
             limits: limits.clone(),
             chunks,
             size: 0,
             window_end: Instant::now() + limits.window,
-            received: 0,
+            window_bytes: 0,
         }
     }
 
@@ -134,10 +134,10 @@ impl Transfer {
 
     /// Fails if `size` exceeds the limit. A source that knows its size calls this before it sends
     /// anything.
-    pub fn expect(&self, size: Option<u64>) -> Result<(), Error> {
+    pub fn check_size(&self, size: Option<u64>) -> Result<(), Error> {
         if size > Some(self.limits.size_max) {
             return Err(Error::TooLarge {
-                url: self.from.clone(),
+                url: self.source_name.clone(),
                 size_max: self.limits.size_max,
             });
         }
@@ -159,9 +159,9 @@ impl Transfer {
     pub async fn push(&mut self, chunk: Bytes) -> Result<bool, Error> {
         let bytes = chunk.len() as u64;
         self.size += bytes;
-        self.received += bytes;
-        self.counted.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.expect(Some(self.size))?;
+        self.window_bytes += bytes;
+        self.counter.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.check_size(Some(self.size))?;
         if Instant::now() >= self.window_end {
             self.next_window()?;
         }
@@ -170,15 +170,15 @@ impl Transfer {
 
     /// Checks the rate of the window that just ended and starts the next one.
     fn next_window(&mut self) -> Result<(), Error> {
-        let least = self.limits.slowest_rate as f64 * self.limits.window.as_secs_f64();
-        if (self.received as f64) < least {
+        let min_bytes = self.limits.slowest_rate as f64 * self.limits.window.as_secs_f64();
+        if (self.window_bytes as f64) < min_bytes {
             return Err(Error::TooSlow {
-                url: self.from.clone(),
-                received: self.received,
+                url: self.source_name.clone(),
+                received: self.window_bytes,
                 window: self.limits.window,
             });
         }
-        self.received = 0;
+        self.window_bytes = 0;
         self.window_end = Instant::now() + self.limits.window;
         Ok(())
     }

@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::address::without_secrets;
+use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::digest::Digest;
 use url::Url;
 
-use super::source::{Limits, whole};
+use super::source::{Limits, read_to_vec};
 use crate::binary::{Client, Error};
 
-const NAME: &str = "SHA256SUMS";
+const CHECKSUM_FILE: &str = "SHA256SUMS";
 /// A line is about 100 bytes and a release has fewer than 1,000 files. The timeouts are short
 /// because a client is waiting for the response.
 const LIMITS: Limits = Limits {
@@ -23,22 +23,24 @@ const LIMITS: Limits = Limits {
 
 /// Returns the digest that the `SHA256SUMS` file in the same directory lists for `url`.
 pub async fn published_digest(client: &Client, url: &str) -> Result<Digest, Error> {
-    let unnamed = |list: &str| Error::NotPublished {
-        url: without_secrets(url),
-        list: without_secrets(list),
+    let not_published = |list: &str| Error::NotPublished {
+        url: redact_url(url),
+        list: redact_url(list),
     };
-    let file = Url::parse(url).map_err(|_| unnamed(NAME))?;
-    let list = file.join(NAME).map_err(|_| unnamed(NAME))?;
-    let text = whole(&client.at(list.as_str())?, &LIMITS).await?;
+    let file = Url::parse(url).map_err(|_| not_published(CHECKSUM_FILE))?;
+    let list = file
+        .join(CHECKSUM_FILE)
+        .map_err(|_| not_published(CHECKSUM_FILE))?;
+    let text = read_to_vec(&client.at(list.as_str())?, &LIMITS).await?;
     let name = file.path().rsplit('/').next().unwrap_or_default();
-    listed(&String::from_utf8_lossy(&text), name).ok_or_else(|| unnamed(list.as_str()))
+    find_digest(&String::from_utf8_lossy(&text), name).ok_or_else(|| not_published(list.as_str()))
 }
 
 /// Finds the digest of `name` in a checksum list. Returns `None` if the file is not listed, or is
 /// listed with an invalid digest or with conflicting digests.
-fn listed(text: &str, name: &str) -> Option<Digest> {
+fn find_digest(text: &str, name: &str) -> Option<Digest> {
     let mut found = None;
-    for line in text.lines().filter(|line| names(line, name)) {
+    for line in text.lines().filter(|line| is_entry_for(line, name)) {
         let digest = Digest::pasted(line).ok()?;
         if found.is_some_and(|known| known != digest) {
             return None;
@@ -50,7 +52,7 @@ fn listed(text: &str, name: &str) -> Option<Digest> {
 
 /// Whether `line` is the entry for `name`, in one of the forms `DIGEST  file`, `DIGEST *./file` or
 /// `SHA256 (file) = DIGEST`.
-fn names(line: &str, name: &str) -> bool {
+fn is_entry_for(line: &str, name: &str) -> bool {
     let tagged = line
         .strip_prefix("SHA256 (")
         .and_then(|rest| rest.split_once(") = "));
@@ -68,28 +70,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_found_in_every_form_of_the_list() {
+    fn finds_digest_in_every_line_format() {
         let (one, other) = (Digest::of(b"one"), Digest::of(b"other"));
         let text = format!("{one}  server\n{other} *./server-arm\nSHA256 (server.txt) = {other}\n");
-        assert_eq!(listed(&text, "server"), Some(one));
-        assert_eq!(listed(&text, "server-arm"), Some(other));
-        assert_eq!(listed(&text, "server.txt"), Some(other));
+        assert_eq!(find_digest(&text, "server"), Some(one));
+        assert_eq!(find_digest(&text, "server-arm"), Some(other));
+        assert_eq!(find_digest(&text, "server.txt"), Some(other));
         for absent in ["serve", "", "arm", "other/server"] {
-            assert_eq!(listed(&text, absent), None, "{absent}");
+            assert_eq!(find_digest(&text, absent), None, "{absent}");
         }
     }
 
     #[test]
-    fn two_digests_for_one_file_are_none() {
+    fn conflicting_or_invalid_digests_are_rejected() {
         let (one, other) = (Digest::of(b"one"), Digest::of(b"other"));
         assert_eq!(
-            listed(&format!("{one}  server\n{other}  server\n"), "server"),
+            find_digest(&format!("{one}  server\n{other}  server\n"), "server"),
             None
         );
         assert_eq!(
-            listed(&format!("{one}  server\n{one}  server\n"), "server"),
+            find_digest(&format!("{one}  server\n{one}  server\n"), "server"),
             Some(one)
         );
-        assert_eq!(listed("<html>  server\n", "server"), None);
+        assert_eq!(find_digest("<html>  server\n", "server"), None);
     }
 }

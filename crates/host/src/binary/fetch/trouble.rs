@@ -9,11 +9,11 @@ use url::Url;
 
 /// Why a request to an origin or a transfer from another source failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Trouble {
+pub enum FetchError {
     #[error(
         "failed to resolve {host}; check the spelling, or set `origins.proxy` if only a proxy can resolve it"
     )]
-    NoSuchName { host: String },
+    UnknownHost { host: String },
     #[error(
         "{at} refused the connection; check that the server is running and the port is correct"
     )]
@@ -21,7 +21,7 @@ pub enum Trouble {
     #[error("failed to connect to {at} ({why}); if this host needs a proxy, set `origins.proxy`")]
     NoConnection { at: String, why: String },
     #[error("{at} accepted the request but did not respond within {within:?}; try another URL")]
-    Silent { at: String, within: Duration },
+    ResponseTimeout { at: String, within: Duration },
     #[error(
         "the certificate of {host} has an untrusted issuer; set `origins.ca_file` to the CA certificate \
          or to the server's own certificate"
@@ -32,18 +32,18 @@ pub enum Trouble {
     #[error(
         "the proxy {proxy} requires authentication; set `origins.proxy` to http://user:password@host:port"
     )]
-    ProxyLogin { proxy: String },
+    ProxyAuthRequired { proxy: String },
     #[error(
         "the proxy {proxy} did not open a tunnel to {host}; check that the proxy allows that host"
     )]
-    ProxyRefuses { proxy: String, host: String },
+    ProxyTunnelRefused { proxy: String, host: String },
     #[error("{why}")]
     Other { why: String },
 }
 
-impl Trouble {
+impl FetchError {
     /// Classifies a failed request for `url`. `proxy` is the proxy that it was sent through.
-    pub fn of(error: &reqwest::Error, url: &Url, proxy: Option<String>) -> Self {
+    pub fn classify(error: &reqwest::Error, url: &Url, proxy: Option<String>) -> Self {
         let host = url.host_str().unwrap_or_default().to_owned();
         let mut causes = Vec::new();
         let mut next: Option<&(dyn Error + 'static)> = Some(error);
@@ -53,7 +53,7 @@ impl Trouble {
         }
         let texts: Vec<_> = causes.iter().map(ToString::to_string).collect();
         let why = texts.last().cloned().unwrap_or_default();
-        if let Some(refused) = causes.iter().find_map(|cause| tls(*cause)) {
+        if let Some(refused) = causes.iter().find_map(|cause| find_tls_error(*cause)) {
             return match refused {
                 rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer) => {
                     Self::UnknownIssuer { host }
@@ -69,13 +69,15 @@ impl Trouble {
         if !error.is_connect() {
             return Self::Other { why };
         }
-        let at = called(url, proxy.as_deref());
+        let at = endpoint_name(url, proxy.as_deref());
         // The HTTP client exposes no error types for these cases, so match on the message.
-        let said = |what: &str| texts.iter().any(|text| text.starts_with(what));
+        let has_message = |what: &str| texts.iter().any(|text| text.starts_with(what));
         match proxy {
-            Some(proxy) if said("tunnel error: proxy auth") => return Self::ProxyLogin { proxy },
-            Some(proxy) if said("tunnel error: unsuccessful") => {
-                return Self::ProxyRefuses { proxy, host };
+            Some(proxy) if has_message("tunnel error: proxy auth") => {
+                return Self::ProxyAuthRequired { proxy };
+            }
+            Some(proxy) if has_message("tunnel error: unsuccessful") => {
+                return Self::ProxyTunnelRefused { proxy, host };
             }
             _ => {}
         }
@@ -85,7 +87,7 @@ impl Trouble {
         match kind.map(io::Error::kind) {
             // A temporary failure means that the DNS server did not respond. The name may still
             // exist.
-            _ if said("dns error") && !why.contains("Temporary") => Self::NoSuchName {
+            _ if has_message("dns error") && !why.contains("Temporary") => Self::UnknownHost {
                 host: proxy.unwrap_or(host),
             },
             Some(io::ErrorKind::ConnectionRefused) => Self::Refused { at },
@@ -94,23 +96,23 @@ impl Trouble {
     }
 
     /// Whether the same request may succeed later without operator action.
-    pub fn passes(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Refused { .. }
             | Self::NoConnection { .. }
-            | Self::Silent { .. }
+            | Self::ResponseTimeout { .. }
             | Self::Other { .. } => true,
-            Self::NoSuchName { .. }
+            Self::UnknownHost { .. }
             | Self::UnknownIssuer { .. }
             | Self::Certificate { .. }
-            | Self::ProxyLogin { .. }
-            | Self::ProxyRefuses { .. } => false,
+            | Self::ProxyAuthRequired { .. }
+            | Self::ProxyTunnelRefused { .. } => false,
         }
     }
 }
 
 /// Names the endpoint that a request for `url` connects to: the proxy, or `host:port`.
-pub fn called(url: &Url, proxy: Option<&str>) -> String {
+pub fn endpoint_name(url: &Url, proxy: Option<&str>) -> String {
     let host = url.host_str().unwrap_or_default();
     match (proxy, url.port_or_known_default()) {
         (Some(proxy), _) => format!("the proxy {proxy}"),
@@ -120,13 +122,13 @@ pub fn called(url: &Url, proxy: Option<&str>) -> String {
 }
 
 /// Returns advice to append to the message for an HTTP error status, or an empty string.
-pub fn hint(status: u16, proxy: Option<&str>) -> String {
+pub fn status_hint(status: u16, proxy: Option<&str>) -> String {
     match (status, proxy) {
         (401 | 403, _) => "; set `origins.headers_file` if the server requires a token, or check whether a signed URL has expired".to_owned(),
         (404 | 410, _) => "; check the version and file name in the URL. A private server may also return this status if the \
                            request has no token (see `origins.headers_file`)"
             .to_owned(),
-        (407, Some(proxy)) => format!("; {}", Trouble::ProxyLogin { proxy: proxy.to_owned() }),
+        (407, Some(proxy)) => format!("; {}", FetchError::ProxyAuthRequired { proxy: proxy.to_owned() }),
         (502..=504, Some(proxy)) => format!("; the proxy {proxy} may be unable to reach the server"),
         _ => String::new(),
     }
@@ -134,12 +136,12 @@ pub fn hint(status: u16, proxy: Option<&str>) -> String {
 
 /// Finds a TLS error inside nested `io::Error`s. Walking `source()` would miss it, because
 /// `io::Error::source` skips the error that it wraps.
-fn tls<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
-    let held = error
+fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    let inner = error
         .downcast_ref::<io::Error>()
         .and_then(io::Error::get_ref);
-    match held {
-        Some(held) => tls(held),
+    match inner {
+        Some(inner) => find_tls_error(inner),
         None => error.downcast_ref(),
     }
 }

@@ -13,13 +13,13 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::download::download_from;
-use super::source::{ArtifactSource, FROM_UPLOAD, Limits, Received, Transfer};
-use super::trouble::Trouble;
-use crate::binary::{Error, require_room};
+use super::source::{ArtifactSource, ByteCounter, FROM_UPLOAD, Limits, Transfer};
+use super::trouble::FetchError;
+use crate::binary::{Error, require_space};
 
 const NAME: &str = "the uploaded file";
 /// How long to keep reading and discarding the rest of a request body that is not needed.
-const TAKEN_FOR: Duration = Duration::from_secs(60);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The body of an upload request, with its declared size in bytes.
 pub struct Upload {
@@ -36,30 +36,30 @@ impl Upload {
     }
 
     /// Stores the upload in `directory` under its digest, if that digest is `expected`.
-    pub async fn keep(self, directory: &Path, expected: &Digest) -> Result<PathBuf, Error> {
+    pub async fn store(self, directory: &Path, expected: &Digest) -> Result<PathBuf, Error> {
         // Installing the binary later needs space for a second copy.
         let needed = self.size.saturating_mul(2);
-        let kept = match require_room(directory, needed, 2) {
+        let stored = match require_space(directory, needed, 2) {
             Ok(()) => download_from(&self, directory, expected, &Limits::default()).await,
             Err(error) => Err(error),
         };
-        self.pass_over().await;
-        kept.map(|kept| kept.path)
+        self.discard_body().await;
+        stored.map(|stored| stored.path)
     }
 
     /// Reads and discards the rest of the body. A client that is still sending would not receive
     /// the response.
-    pub async fn pass_over(&self) {
+    pub async fn discard_body(&self) {
         let rest = async {
             let mut bytes = self.bytes.lock().await;
             while let Some(Ok(_)) = bytes.next().await {}
         };
-        let _ = timeout(TAKEN_FOR, rest).await;
+        let _ = timeout(DISCARD_TIMEOUT, rest).await;
     }
 }
 
 impl ArtifactSource for Upload {
-    fn received(&self) -> &'static Received {
+    fn counter(&self) -> &'static ByteCounter {
         &FROM_UPLOAD
     }
 
@@ -69,13 +69,13 @@ impl ArtifactSource for Upload {
 
     fn send<'a>(&'a self, to: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            to.expect(Some(self.size))?;
+            to.check_size(Some(self.size))?;
             let mut bytes = self.bytes.lock().await;
             while let Some(chunk) = to.paced(bytes.next()).await? {
                 let chunk = chunk.map_err(|why| Error::Origin {
                     url: NAME.to_owned(),
                     doing: "read",
-                    trouble: Trouble::Other { why },
+                    trouble: FetchError::Other { why },
                 })?;
                 if !to.push(chunk).await? {
                     break;

@@ -16,8 +16,8 @@ use rustix::fs::OFlags;
 
 use super::{attributes, copy, start_lock};
 use crate::binary::archive::unpacked;
-use crate::binary::plain::{digest_at, io_at, open_plain, plain};
-use crate::binary::verify::{Digests, Identity};
+use crate::binary::plain::{digest_at, io_at, open_plain, plain_identity};
+use crate::binary::verify::{DigestCache, FileIdentity};
 use crate::binary::{Error, verify};
 use crate::install::Install;
 use crate::{boot, files};
@@ -32,7 +32,7 @@ pub struct Prepared {
     /// The file or link that is renamed over the install path.
     path: PathBuf,
     digest: Digest,
-    identity: Identity,
+    identity: FileIdentity,
     /// Kept open so that no other file can reuse its inode number.
     file: Arc<File>,
 }
@@ -71,16 +71,16 @@ pub async fn prepare(
     expected: &Digest,
 ) -> Result<Prepared, Error> {
     let (source, install, expected) = (source.to_owned(), install.into(), *expected);
-    files::off_runtime(move || {
-        write_beside(&source, &install, &expected)?;
-        let (path, found) = (path_beside(&install), find(&install)?);
+    files::run_blocking(move || {
+        write_prepared(&source, &install, &expected)?;
+        let (path, found) = (prepared_path(&install), open_prepared(&install)?);
         match found {
-            Some(found) if found.is_what(&expected) => Ok(found),
+            Some(found) if found.has_digest(&expected) => Ok(found),
             Some(found) => {
                 files::remove_durably(&path).map_err(Error::Applying)?;
                 Err(Error::mismatch(&source, &expected, found.digest))
             }
-            None => Err(Error::ChangedUnderneath { path }),
+            None => Err(Error::ModifiedConcurrently { path }),
         }
     })
     .await
@@ -92,15 +92,15 @@ pub async fn prepared(
     install: impl Into<Install>,
     expected: &Digest,
 ) -> Result<Option<Prepared>, Error> {
-    let found = lying(install).await?;
-    Ok(found.filter(|found| found.is_what(expected)))
+    let found = find_any_prepared(install).await?;
+    Ok(found.filter(|found| found.has_digest(expected)))
 }
 
 /// Hashes and returns the file from an earlier `prepare`, whatever its digest. It may belong to an
 /// update that has not reached this node yet.
-pub async fn lying(install: impl Into<Install>) -> Result<Option<Prepared>, Error> {
+pub async fn find_any_prepared(install: impl Into<Install>) -> Result<Option<Prepared>, Error> {
     let install = install.into();
-    files::off_runtime(move || find(&install)).await
+    files::run_blocking(move || open_prepared(&install)).await
 }
 
 /// Atomically replaces the installed binary with the file that `prepare` wrote.
@@ -129,22 +129,22 @@ pub async fn apply_before(
     not_after_ms: Option<u64>,
 ) -> Result<Applied, Error> {
     let prepared = prepared.clone();
-    files::off_runtime(move || prepared.apply(not_after_ms)).await
+    files::run_blocking(move || prepared.apply(not_after_ms)).await
 }
 
 /// Whether the install path holds this binary. If so, also syncs its directory, because the process
 /// that renamed the file may have crashed before it did.
-pub async fn installed_durably(
+pub async fn is_durably_installed(
     install: impl Into<Install>,
     digest: &Digest,
 ) -> Result<bool, Error> {
     let (install, digest) = (install.into(), *digest);
-    files::off_runtime(move || {
-        let is_there = digest_at(install.program())? == Some(digest);
-        if is_there {
-            files::sync_parent(install.replaced()).map_err(Error::Applying)?;
+    files::run_blocking(move || {
+        let is_installed = digest_at(install.program())? == Some(digest);
+        if is_installed {
+            files::sync_parent(install.swap_path()).map_err(Error::Applying)?;
         }
-        Ok(is_there)
+        Ok(is_installed)
     })
     .await
 }
@@ -152,33 +152,33 @@ pub async fn installed_durably(
 /// Removes the files that `prepare` wrote, for example when an update is reverted.
 pub async fn discard(install: impl Into<Install>) -> Result<(), Error> {
     let install = install.into();
-    files::off_runtime(move || remove_beside(&install)).await
+    files::run_blocking(move || remove_prepared_files(&install)).await
 }
 
-fn remove_beside(install: &Install) -> Result<(), Error> {
-    for path in [part_beside(install), path_beside(install)] {
+fn remove_prepared_files(install: &Install) -> Result<(), Error> {
+    for path in [partial_path(install), prepared_path(install)] {
         files::remove_durably(&path).map_err(Error::Applying)?;
     }
-    start_lock::tidy(install).map_err(Error::Applying)
+    start_lock::remove_stale_lock_file(install).map_err(Error::Applying)
 }
 
-fn path_beside(install: &Install) -> PathBuf {
-    files::beside(install.replaced(), ".", ".aegis-updates-new")
+fn prepared_path(install: &Install) -> PathBuf {
+    files::beside(install.swap_path(), ".", ".aegis-updates-new")
 }
 
 /// The path of the copy while it is being written. Its content can be complete before its
 /// attributes are set and synced, so it gets its final name only when all of that is done.
-fn part_beside(install: &Install) -> PathBuf {
-    files::beside(install.replaced(), ".", ".aegis-updates-part")
+fn partial_path(install: &Install) -> PathBuf {
+    files::beside(install.swap_path(), ".", ".aegis-updates-part")
 }
 
-fn write_beside(source: &Path, install: &Install, expected: &Digest) -> Result<(), Error> {
-    let path = part_beside(install);
+fn write_prepared(source: &Path, install: &Install, expected: &Digest) -> Result<(), Error> {
+    let path = partial_path(install);
     let installed = open_plain(install.program())?;
     // Never write through a file or link that an earlier attempt or another process left there.
-    remove_beside(install)?;
+    remove_prepared_files(install)?;
     if install.link().is_some() {
-        return link_beside(install, installed.as_ref(), expected);
+        return link_prepared(install, installed.as_ref(), expected);
     }
     let original = File::open(source).map_err(io_at("open", source))?;
     let file = OpenOptions::new()
@@ -189,10 +189,10 @@ fn write_beside(source: &Path, install: &Install, expected: &Digest) -> Result<(
         .open(&path)
         .map_err(io_at("create", &path))?;
     fail_point("prepare.created");
-    copy::fill(&original, &file).map_err(io_at("copy to", &path))?;
+    copy::copy_contents(&original, &file).map_err(io_at("copy to", &path))?;
     fail_point("prepare.copied");
     match &installed {
-        Some(installed) => attributes::keep(installed, &file, &path)?,
+        Some(installed) => attributes::preserve(installed, &file, &path)?,
         None => {
             let wanted = original.metadata().map_err(io_at("stat", source))?;
             file.set_permissions(wanted.permissions())
@@ -202,40 +202,41 @@ fn write_beside(source: &Path, install: &Install, expected: &Digest) -> Result<(
     fail_point("prepare.attributed");
     file.sync_all().map_err(io_at("sync", &path))?;
     fail_point("prepare.synced");
-    files::rename_durably(&path, &path_beside(install)).map_err(Error::Applying)?;
+    files::rename_durably(&path, &prepared_path(install)).map_err(Error::Applying)?;
     fail_point("prepare.ready");
     Ok(())
 }
 
 /// Creates a link to the unpacked release, and copies the installed binary's attributes to that
 /// release's binary.
-fn link_beside(
+fn link_prepared(
     install: &Install,
     installed: Option<&File>,
     expected: &Digest,
 ) -> Result<(), Error> {
-    let root = unpacked::root_of(expected, install)?;
+    let root = unpacked::release_root(expected, install)?;
     let path = install.program_of(&root);
     let program = File::open(&path).map_err(io_at("open", &path))?;
     if let Some(installed) = installed {
-        attributes::keep(installed, &program, &path)?;
+        attributes::preserve(installed, &program, &path)?;
         program.sync_all().map_err(io_at("sync", &path))?;
     }
-    let beside = path_beside(install);
-    symlink(&root, &beside).map_err(io_at("create", &beside))?;
-    files::sync_parent(&beside).map_err(Error::Applying)
+    let link_path = prepared_path(install);
+    symlink(&root, &link_path).map_err(io_at("create", &link_path))?;
+    files::sync_parent(&link_path).map_err(Error::Applying)
 }
 
 /// Opens and hashes the prepared file next to the install path, if there is one.
-fn find(install: &Install) -> Result<Option<Prepared>, Error> {
-    let path = path_beside(install);
+fn open_prepared(install: &Install) -> Result<Option<Prepared>, Error> {
+    let path = prepared_path(install);
     let program = install.program_of(&path);
     let Some(file) = open_plain(&program)? else {
         return Ok(None);
     };
-    let (digest, identity) = verify::digest_at_rest(&file).map_err(io_at("read", &program))?;
+    let (digest, identity) =
+        verify::digest_with_identity(&file).map_err(io_at("read", &program))?;
     let Some(identity) = identity else {
-        return Err(Error::ChangedUnderneath { path });
+        return Err(Error::ModifiedConcurrently { path });
     };
     Ok(Some(Prepared {
         install: install.clone(),
@@ -256,16 +257,18 @@ impl Prepared {
     /// attributes.
     pub async fn is_ready(&self) -> bool {
         let prepared = self.clone();
-        let looked = files::off_runtime(move || {
-            if plain(&prepared.program())? != Some(prepared.identity) {
+        let result = files::run_blocking(move || {
+            if plain_identity(&prepared.program())? != Some(prepared.identity) {
                 return Ok(false);
             }
             match open_plain(prepared.install.program())? {
-                Some(installed) => attributes::are_kept(&installed, &prepared.file, &prepared.path),
+                Some(installed) => {
+                    attributes::are_preserved(&installed, &prepared.file, &prepared.path)
+                }
                 None => Ok(true),
             }
         });
-        looked.await.unwrap_or(false)
+        result.await.unwrap_or(false)
     }
 
     /// Sets whether the binary is installed without execute permission, so that it cannot start
@@ -276,15 +279,16 @@ impl Prepared {
     /// Returns an error if the mode or the lock file cannot be written, or if the content has
     /// changed.
     pub async fn set_locked(&mut self, locked: bool) -> Result<(), Error> {
-        let known = self.clone();
-        *self = files::off_runtime(move || {
-            if !start_lock::set(&known.install, &known.file, locked).map_err(Error::Applying)? {
-                return Ok(known);
+        let current = self.clone();
+        *self = files::run_blocking(move || {
+            if !start_lock::set(&current.install, &current.file, locked).map_err(Error::Applying)? {
+                return Ok(current);
             }
             // The mode change updated `ctime`, which would hide another process's write. Hash the
             // file again.
-            let found = find(&known.install)?.filter(|found| found.is_what(&known.digest));
-            found.ok_or_else(|| known.changed(&known.path))
+            let found =
+                open_prepared(&current.install)?.filter(|found| found.has_digest(&current.digest));
+            found.ok_or_else(|| current.modified_error(&current.path))
         })
         .await?;
         Ok(())
@@ -294,7 +298,7 @@ impl Prepared {
         self.install.program_of(&self.path)
     }
 
-    fn is_what(&self, expected: &Digest) -> bool {
+    fn has_digest(&self, expected: &Digest) -> bool {
         self.digest == *expected
     }
 
@@ -304,54 +308,57 @@ impl Prepared {
     /// The deadline is checked immediately before the rename. A host that was frozen or has a slow
     /// disk must not swap after its permit has expired.
     fn apply(&self, not_after_ms: Option<u64>) -> Result<Applied, Error> {
-        let (program, replaced) = (self.install.program(), self.install.replaced());
-        let installed = plain(program)?;
-        match self.seen(&self.program())? {
+        let (program, replaced) = (self.install.program(), self.install.swap_path());
+        let installed = plain_identity(program)?;
+        match self.identity_at(&self.program())? {
             Some(found) if found == self.identity => {}
             // An earlier call already renamed the file.
-            None if installed.is_some() && installed == self.now() => {
+            None if installed.is_some() && installed == self.current_identity() => {
                 files::sync_parent(replaced).map_err(Error::Applying)?;
                 return Ok(Applied::AlreadyInstalled);
             }
-            _ => return Err(self.changed(&self.path)),
+            _ => return Err(self.modified_error(&self.path)),
         }
         fail_point("swap.before");
         if not_after_ms.is_some_and(|end| boot::now_ms() > end) {
-            return Err(Error::TooLate);
+            return Err(Error::PermitExpired);
         }
         files::rename_durably(&self.path, replaced).map_err(Error::Applying)?;
         fail_point("swap.after");
         // A process with write access to the directory could have replaced the file between the
         // check and the rename.
-        match self.seen(program)? {
-            now if now.is_some() && now == self.now() => Ok(Applied::Renamed),
-            _ => Err(self.changed(program)),
+        match self.identity_at(program)? {
+            now if now.is_some() && now == self.current_identity() => Ok(Applied::Renamed),
+            _ => Err(self.modified_error(program)),
         }
     }
 
     /// Returns the identity of `path`. It was written as a plain file, so any other file type means
     /// that another process changed it.
-    fn seen(&self, path: &Path) -> Result<Option<Identity>, Error> {
-        match plain(path) {
-            Err(Error::NotPlain { .. }) => Err(self.changed(path)),
-            looked => looked,
+    fn identity_at(&self, path: &Path) -> Result<Option<FileIdentity>, Error> {
+        match plain_identity(path) {
+            Err(Error::NotPlain { .. }) => Err(self.modified_error(path)),
+            result => result,
         }
     }
 
     /// Returns the open file's current identity. A rename changes its `ctime`.
-    fn now(&self) -> Option<Identity> {
-        self.file.metadata().ok().map(|found| Identity::of(&found))
+    fn current_identity(&self) -> Option<FileIdentity> {
+        self.file
+            .metadata()
+            .ok()
+            .map(|found| FileIdentity::of(&found))
     }
 
     /// Caches the digest after the swap, so that the next check of the installed file need not hash
     /// it again.
-    pub fn teach(&self, digests: &Digests) {
+    pub fn cache_digest(&self, digests: &DigestCache) {
         // On failure, the next check simply hashes the file.
-        let _ = digests.learn(&self.file, self.digest);
+        let _ = digests.record_renamed(&self.file, self.digest);
     }
 
-    fn changed(&self, path: &Path) -> Error {
-        Error::ChangedUnderneath {
+    fn modified_error(&self, path: &Path) -> Error {
+        Error::ModifiedConcurrently {
             path: path.to_owned(),
         }
     }

@@ -12,30 +12,30 @@ use crate::binary::Error;
 use crate::files::{at, errno_at};
 
 /// Attributes that are not copied. The kernel assigns them to each file from its own policy.
-const KERNELS_OWN: [&[u8]; 1] = [b"security.selinux"];
+const KERNEL_MANAGED: [&[u8]; 1] = [b"security.selinux"];
 
 /// Copies the attributes of `installed` to `new`. The owner is set first, because changing it
 /// clears the set-ID bits and capabilities.
-pub fn keep(installed: &File, new: &File, path: &Path) -> Result<(), Error> {
+pub fn preserve(installed: &File, new: &File, path: &Path) -> Result<(), Error> {
     let wanted = installed.metadata().map_err(io_at("stat", path))?;
     let present = new.metadata().map_err(io_at("stat", path))?;
     if (wanted.uid(), wanted.gid()) != (present.uid(), present.gid()) {
         let (owner, group) = (Uid::from_raw(wanted.uid()), Gid::from_raw(wanted.gid()));
         rustix::fs::fchown(new, Some(owner), Some(group)).map_err(|errno| {
             let what = format!("owner {}:{}", wanted.uid(), wanted.gid());
-            refused(path, what, errno.into())
+            not_preserved(path, what, errno.into())
         })?;
     }
     new.set_permissions(wanted.permissions()).map_err(|error| {
         let what = format!("mode {:o}", wanted.permissions().mode() & 0o7777);
-        refused(path, what, error)
+        not_preserved(path, what, error)
     })?;
-    for name in names(installed, path)? {
+    for name in xattr_names(installed, path)? {
         let value = value(installed, &name, path)?;
         rustix::fs::fsetxattr(new, name.as_slice(), &value, XattrFlags::empty()).map_err(
             |errno| {
                 let what = format!("extended attribute {}", String::from_utf8_lossy(&name));
-                refused(path, what, errno.into())
+                not_preserved(path, what, errno.into())
             },
         )?;
     }
@@ -43,25 +43,25 @@ pub fn keep(installed: &File, new: &File, path: &Path) -> Result<(), Error> {
 }
 
 /// Whether `new` already has all the attributes of `installed`.
-pub fn are_kept(installed: &File, new: &File, path: &Path) -> Result<bool, Error> {
+pub fn are_preserved(installed: &File, new: &File, path: &Path) -> Result<bool, Error> {
     let wanted = installed.metadata().map_err(io_at("stat", path))?;
     let present = new.metadata().map_err(io_at("stat", path))?;
-    let plain = |of: &Metadata| (of.uid(), of.gid(), of.mode());
-    if plain(&wanted) != plain(&present) {
+    let owner_and_mode = |of: &Metadata| (of.uid(), of.gid(), of.mode());
+    if owner_and_mode(&wanted) != owner_and_mode(&present) {
         return Ok(false);
     }
-    for name in names(installed, path)? {
-        let is_there = value(new, &name, path)
-            .is_ok_and(|there| value(installed, &name, path).is_ok_and(|wanted| wanted == there));
-        if !is_there {
+    for name in xattr_names(installed, path)? {
+        let is_equal = value(new, &name, path)
+            .is_ok_and(|actual| value(installed, &name, path).is_ok_and(|wanted| wanted == actual));
+        if !is_equal {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn names(file: &File, path: &Path) -> Result<Vec<Vec<u8>>, Error> {
-    let list = match read_whole(|buffer| rustix::fs::flistxattr(file, buffer)) {
+fn xattr_names(file: &File, path: &Path) -> Result<Vec<Vec<u8>>, Error> {
+    let list = match read_xattr_buffer(|buffer| rustix::fs::flistxattr(file, buffer)) {
         Ok(list) => list,
         // This file system does not support extended attributes, so there are none to copy.
         Err(rustix::io::Errno::OPNOTSUPP) => return Ok(Vec::new()),
@@ -72,22 +72,22 @@ fn names(file: &File, path: &Path) -> Result<Vec<Vec<u8>>, Error> {
             )(errno)));
         }
     };
-    let names = list.split(|byte| *byte == 0);
-    Ok(names
-        .filter(|name| !name.is_empty() && !KERNELS_OWN.contains(name))
+    let xattr_names = list.split(|byte| *byte == 0);
+    Ok(xattr_names
+        .filter(|name| !name.is_empty() && !KERNEL_MANAGED.contains(name))
         .map(<[u8]>::to_vec)
         .collect())
 }
 
 fn value(file: &File, name: &[u8], path: &Path) -> Result<Vec<u8>, Error> {
-    read_whole(|buffer| rustix::fs::fgetxattr(file, name, buffer))
+    read_xattr_buffer(|buffer| rustix::fs::fgetxattr(file, name, buffer))
         .map_err(errno_at("read an extended attribute of", path))
         .map_err(Error::Applying)
 }
 
 /// Calls `read` with a 64 KiB buffer, the kernel's limit for both an attribute value and the list
 /// of names.
-fn read_whole(
+fn read_xattr_buffer(
     read: impl FnOnce(&mut [u8]) -> Result<usize, rustix::io::Errno>,
 ) -> Result<Vec<u8>, rustix::io::Errno> {
     let mut buffer = vec![0; 64 * 1024];
@@ -101,8 +101,8 @@ fn io_at(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + 
     move |error| Error::Applying(failed(error))
 }
 
-fn refused(path: &Path, what: String, source: io::Error) -> Error {
-    Error::AttributeNotKept {
+fn not_preserved(path: &Path, what: String, source: io::Error) -> Error {
+    Error::AttributeNotPreserved {
         path: path.to_owned(),
         what,
         source,

@@ -10,7 +10,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_fail_point::fail_point;
 
 use super::copy;
-use crate::binary::{Digests, Error, verify};
+use crate::binary::{DigestCache, Error, verify};
 use crate::files;
 use crate::files::at;
 use crate::process::proc;
@@ -49,28 +49,28 @@ pub struct Backup {
 /// the copy cannot be written, or if the copy's digest differs from the original's.
 pub async fn backup_current_binary(running: Running, directory: &Path) -> Result<Backup, Error> {
     let directory = directory.to_owned();
-    files::off_runtime(move || backup(&running, &directory)).await
+    files::run_blocking(move || backup(&running, &directory)).await
 }
 
 /// Whether `directory` has an intact copy of this binary. If so, also syncs the directory, because
 /// the process that renamed the copy may have crashed before it did.
-pub async fn kept_durably(
+pub async fn has_durable_backup(
     directory: &Path,
     digest: &Digest,
-    known: &Arc<Digests>,
+    digests: &Arc<DigestCache>,
 ) -> Result<bool, Error> {
-    let (path, digest, known) = (directory.join(digest.to_string()), *digest, known.clone());
-    files::off_runtime(move || is_kept(&path, &digest, &known)).await
+    let (path, digest, digests) = (directory.join(digest.to_string()), *digest, digests.clone());
+    files::run_blocking(move || has_backup(&path, &digest, &digests)).await
 }
 
 /// Uses the digest cache to avoid hashing the file again, because the node may be drained while
 /// this runs.
-fn is_kept(path: &Path, digest: &Digest, known: &Digests) -> Result<bool, Error> {
-    let is_whole = path.exists() && known.of_path(path).is_ok_and(|found| found == *digest);
-    if is_whole {
+fn has_backup(path: &Path, digest: &Digest, digests: &DigestCache) -> Result<bool, Error> {
+    let is_intact = path.exists() && digests.of_path(path).is_ok_and(|found| found == *digest);
+    if is_intact {
         files::sync_parent(path).map_err(Error::Applying)?;
     }
-    Ok(is_whole)
+    Ok(is_intact)
 }
 
 fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
@@ -89,37 +89,37 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
     let digest = verify::digest_of(&source).map_err(applying("read", &name))?;
     let size = source.metadata().map_err(applying("stat", &name))?.len();
     let path = directory.join(digest.to_string());
-    let kept = |copied| Backup {
+    let saved = |copied| Backup {
         path: path.clone(),
         digest,
         size,
         copied,
     };
-    if is_kept(&path, &digest, &Digests::default())? {
-        return Ok(kept(false));
+    if has_backup(&path, &digest, &DigestCache::default())? {
+        return Ok(saved(false));
     }
     // The rename below replaces any corrupt file at `path`.
-    let aside = files::beside(&path, ".", ".part");
+    let temp_path = files::beside(&path, ".", ".part");
     let copy = OpenOptions::new()
         .read(true)
         .write(true)
         .create(true)
         .truncate(true)
         .mode(0o700)
-        .open(&aside)
-        .map_err(applying("create", &aside))?;
+        .open(&temp_path)
+        .map_err(applying("create", &temp_path))?;
     fail_point("backup.created");
-    copy::fill(&source, &copy).map_err(applying("copy to", &aside))?;
+    copy::copy_contents(&source, &copy).map_err(applying("copy to", &temp_path))?;
     fail_point("backup.copied");
-    copy.sync_all().map_err(applying("sync", &aside))?;
-    let found = verify::digest_of(&copy).map_err(applying("read back", &aside))?;
+    copy.sync_all().map_err(applying("sync", &temp_path))?;
+    let found = verify::digest_of(&copy).map_err(applying("read back", &temp_path))?;
     if found != digest {
-        return Err(Error::mismatch(&aside, &digest, found));
+        return Err(Error::mismatch(&temp_path, &digest, found));
     }
     fail_point("backup.synced");
-    files::rename_durably(&aside, &path).map_err(Error::Applying)?;
+    files::rename_durably(&temp_path, &path).map_err(Error::Applying)?;
     fail_point("backup.kept");
-    Ok(kept(true))
+    Ok(saved(true))
 }
 
 #[cfg(test)]
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_running_file_is_kept_not_the_one_at_its_path() {
+    async fn backs_up_running_executable_even_if_path_was_replaced() {
         let directory = tempfile::tempdir().unwrap();
         let installed = directory.path().join("database");
         // Copy in a child process. If this process had the file open for writing, executing it
@@ -144,41 +144,41 @@ mod tests {
             .arg("600")
             .spawn()
             .unwrap();
-        let aside = directory.path().join("new");
-        fs::write(&aside, b"the new release").unwrap();
-        fs::rename(&aside, &installed).unwrap();
+        let temp_path = directory.path().join("new");
+        fs::write(&temp_path, b"the new release").unwrap();
+        fs::rename(&temp_path, &installed).unwrap();
 
         let backups = directory.path().join("backups");
         fs::create_dir(&backups).unwrap();
-        let kept = backup_current_binary(Running::Process(child.id()), &backups)
+        let saved = backup_current_binary(Running::Process(child.id()), &backups)
             .await
             .unwrap();
-        assert_eq!((kept.digest, kept.copied), (Digest::of(&old), true));
-        assert_eq!(fs::read(&kept.path).unwrap(), old);
+        assert_eq!((saved.digest, saved.copied), (Digest::of(&old), true));
+        assert_eq!(fs::read(&saved.path).unwrap(), old);
         let again = backup_current_binary(Running::Process(child.id()), &backups)
             .await
             .unwrap();
         assert!(!again.copied);
 
-        fs::write(&kept.path, b"damaged").unwrap();
-        let mended = backup_current_binary(Running::Process(child.id()), &backups)
+        fs::write(&saved.path, b"damaged").unwrap();
+        let repaired = backup_current_binary(Running::Process(child.id()), &backups)
             .await
             .unwrap();
-        assert!(mended.copied);
-        assert_eq!(fs::read(&kept.path).unwrap(), old);
+        assert!(repaired.copied);
+        assert_eq!(fs::read(&saved.path).unwrap(), old);
         assert_eq!(fs::read_dir(&backups).unwrap().count(), 1);
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
     #[tokio::test]
-    async fn a_database_that_does_not_run_is_kept_from_its_path() {
+    async fn backs_up_stopped_database_from_its_path() {
         let directory = tempfile::tempdir().unwrap();
         let installed = directory.path().join("database");
         fs::write(&installed, b"installed").unwrap();
-        let kept = backup_current_binary(Running::Path(installed), directory.path())
+        let saved = backup_current_binary(Running::Path(installed), directory.path())
             .await
             .unwrap();
-        assert_eq!(kept.digest, Digest::of(b"installed"));
+        assert_eq!(saved.digest, Digest::of(b"installed"));
     }
 }

@@ -13,34 +13,38 @@ const UNSYNCED_MAX: usize = 16 << 20;
 
 /// Copies `from` into the empty file `to`, preserving holes. The cursor of `from` must be at the
 /// start.
-pub fn fill(from: &File, to: &File) -> io::Result<()> {
-    fill_while(from, to, &AtomicBool::new(true))
+pub fn copy_contents(from: &File, to: &File) -> io::Result<()> {
+    copy_cancellable(from, to, &AtomicBool::new(true))
 }
 
 /// Like `copy_contents`, but fails as soon as `is_wanted` becomes false.
-pub fn fill_while(from: &File, to: &File, is_wanted: &AtomicBool) -> io::Result<()> {
+pub fn copy_cancellable(from: &File, to: &File, is_wanted: &AtomicBool) -> io::Result<()> {
     // A reflink is instant and uses no space. Most file systems do not support it, so ignore a
     // failure.
     if rustix::fs::ioctl_ficlone(to, from).is_ok() {
         return Ok(());
     }
-    let mut steady = Steady::new(to);
-    let known = from.metadata()?;
-    if !known.is_file() {
-        return pour(from, &mut steady, is_wanted);
+    let mut throttled = ThrottledWriter::new(to);
+    let metadata = from.metadata()?;
+    if !metadata.is_file() {
+        return copy_stream(from, &mut throttled, is_wanted);
     }
-    let (length, mut at) = (known.len(), 0);
-    while let Some((begins, ends)) = next_data(from, at, length)? {
+    let (length, mut at) = (metadata.len(), 0);
+    while let Some((start, end)) = next_data(from, at, length)? {
         let (mut source, mut target) = (from, to);
-        source.seek(SeekFrom::Start(begins))?;
-        target.seek(SeekFrom::Start(begins))?;
-        pour(source.take(ends - begins), &mut steady, is_wanted)?;
-        at = ends;
+        source.seek(SeekFrom::Start(start))?;
+        target.seek(SeekFrom::Start(start))?;
+        copy_stream(source.take(end - start), &mut throttled, is_wanted)?;
+        at = end;
     }
     to.set_len(length)
 }
 
-fn pour(mut from: impl Read, to: &mut Steady<'_>, is_wanted: &AtomicBool) -> io::Result<()> {
+fn copy_stream(
+    mut from: impl Read,
+    to: &mut ThrottledWriter<'_>,
+    is_wanted: &AtomicBool,
+) -> io::Result<()> {
     let mut chunk = vec![0; CHUNK];
     loop {
         let read = from.read(&mut chunk)?;
@@ -60,9 +64,9 @@ fn next_data(file: &File, at: u64, length: u64) -> io::Result<Option<(u64, u64)>
         return Ok(None);
     }
     match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(at)) {
-        Ok(begins) => {
-            let ends = rustix::fs::seek(file, rustix::fs::SeekFrom::Hole(begins))?;
-            Ok(Some((begins, ends)))
+        Ok(start) => {
+            let end = rustix::fs::seek(file, rustix::fs::SeekFrom::Hole(start))?;
+            Ok(Some((start, end)))
         }
         Err(Errno::NXIO) => Ok(None),
         // This file system does not support seeking to holes.
@@ -75,18 +79,18 @@ fn next_data(file: &File, at: u64, length: u64) -> io::Result<Option<(u64, u64)>
 ///
 /// A backlog of dirty pages would delay every other sync on the disk during writeback. That
 /// includes the database's syncs and the daemon's own, which time out after ten seconds.
-pub struct Steady<'a> {
+pub struct ThrottledWriter<'a> {
     file: &'a File,
     unsynced: usize,
 }
 
-impl<'a> Steady<'a> {
+impl<'a> ThrottledWriter<'a> {
     pub const fn new(file: &'a File) -> Self {
         Self { file, unsynced: 0 }
     }
 }
 
-impl Write for Steady<'_> {
+impl Write for ThrottledWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.unsynced += written;
@@ -109,15 +113,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_and_holes_are_as_they_were() {
-        let made = || tempfile::tempfile().unwrap();
-        let (from, to, empty) = (made(), made(), made());
+    fn copy_preserves_content_and_holes() {
+        let new_file = || tempfile::tempfile().unwrap();
+        let (from, to, empty) = (new_file(), new_file(), new_file());
         let length = 40 << 20;
         from.set_len(length).unwrap();
         from.write_all_at(b"first", 3).unwrap();
         from.write_all_at(b"last", length - 4).unwrap();
         (&from).rewind().unwrap();
-        fill(&from, &to).unwrap();
+        copy_contents(&from, &to).unwrap();
         let (was, is) = (from.metadata().unwrap(), to.metadata().unwrap());
         assert_eq!(is.len(), length);
         assert!(is.blocks() <= was.blocks() + 8, "the holes were filled");
@@ -130,6 +134,6 @@ mod tests {
             (read(0, 9), read(length - 5, 5)),
             (b"\0\0\0first\0".to_vec(), b"\0last".to_vec())
         );
-        fill(&empty, &made()).unwrap();
+        copy_contents(&empty, &new_file()).unwrap();
     }
 }

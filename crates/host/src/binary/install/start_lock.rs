@@ -18,8 +18,8 @@ const EXECUTE: u32 = 0o111;
 
 /// Whether the lock file exists and the installed binary is not executable.
 pub fn is_locked(install: &Install) -> bool {
-    let is_plain = |mode| mode & EXECUTE == 0;
-    note(install).exists() && installed_mode(install).is_some_and(is_plain)
+    let is_not_executable = |mode| mode & EXECUTE == 0;
+    lock_file_path(install).exists() && installed_mode(install).is_some_and(is_not_executable)
 }
 
 /// Locks or unlocks `next`, the file that is about to be installed, and returns whether its mode
@@ -29,18 +29,22 @@ pub(crate) fn set(install: &Install, next: &File, locked: bool) -> Result<bool, 
     let present = next.metadata().map_err(at("stat", path))?;
     let present = present.permissions().mode() & 0o7777;
     let modes = [Some(present), installed_mode(install)];
-    let usual = match modes.into_iter().flatten().find(|mode| mode & EXECUTE != 0) {
+    let unlocked_mode = match modes.into_iter().flatten().find(|mode| mode & EXECUTE != 0) {
         Some(mode) => mode,
-        None => noted(install)?.unwrap_or(present),
+        None => saved_mode(install)?.unwrap_or(present),
     };
-    let wanted = if locked { usual & !EXECUTE } else { usual };
+    let wanted = if locked {
+        unlocked_mode & !EXECUTE
+    } else {
+        unlocked_mode
+    };
     if locked {
         let text = format!(
-            "{usual:o}\naegis-updates restores this mode on {} when the database is allowed to start.\n\
+            "{unlocked_mode:o}\naegis-updates restores this mode on {} when the database is allowed to start.\n\
              Run `aegis-updates status` to see what it is waiting for.\n",
             path.display()
         );
-        files::write_durably(&note(install), text.as_bytes(), 0o644)?;
+        files::write_durably(&lock_file_path(install), text.as_bytes(), 0o644)?;
     }
     if wanted != present {
         set_mode(next, wanted).map_err(at("set the mode of", path))?;
@@ -56,18 +60,18 @@ pub fn lock(install: &Install) -> Result<(), Error> {
 
 /// Restores the installed binary's execute permission and removes the lock file.
 pub fn unlock(install: &Install) -> Result<(), Error> {
-    if let Some(mode) = noted(install)?.filter(|_| is_locked(install)) {
+    if let Some(mode) = saved_mode(install)?.filter(|_| is_locked(install)) {
         let path = install.program();
         let unlocked = File::open(path).and_then(|file| set_mode(&file, mode));
         unlocked.map_err(at("set the mode of", path))?;
     }
-    tidy(install)
+    remove_stale_lock_file(install)
 }
 
 /// Removes the lock file if the lock was released or never took effect.
-pub(crate) fn tidy(install: &Install) -> Result<(), Error> {
-    if note(install).exists() && !is_locked(install) {
-        files::remove_durably(&note(install))
+pub(crate) fn remove_stale_lock_file(install: &Install) -> Result<(), Error> {
+    if lock_file_path(install).exists() && !is_locked(install) {
+        files::remove_durably(&lock_file_path(install))
     } else {
         Ok(())
     }
@@ -83,21 +87,21 @@ fn installed_mode(install: &Install) -> Option<u32> {
     Some(installed.permissions().mode() & 0o7777)
 }
 
-fn note(install: &Install) -> PathBuf {
-    files::beside(install.replaced(), "", ".locked-by-aegis-updates")
+fn lock_file_path(install: &Install) -> PathBuf {
+    files::beside(install.swap_path(), "", ".locked-by-aegis-updates")
 }
 
 /// Returns the mode to restore. Only the execute bits are taken from the lock file, so write access
 /// to that file cannot be used to set other bits, such as set-UID.
-fn noted(install: &Install) -> Result<Option<u32>, Error> {
-    let text = files::read_if_present(&note(install))?.unwrap_or_default();
+fn saved_mode(install: &Install) -> Result<Option<u32>, Error> {
+    let text = files::read_if_present(&lock_file_path(install))?.unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
-    let noted = text
+    let saved_mode = text
         .lines()
         .next()
         .and_then(|line| u32::from_str_radix(line, 8).ok());
-    let both = noted.zip(installed_mode(install));
-    Ok(both.map(|(noted, installed)| installed | noted & EXECUTE))
+    let both = saved_mode.zip(installed_mode(install));
+    Ok(both.map(|(saved_mode, installed)| installed | saved_mode & EXECUTE))
 }
 
 #[cfg(test)]
@@ -114,7 +118,7 @@ mod tests {
     /// Covers every locked and unlocked combination of two swaps, where the second may miss its
     /// deadline.
     #[tokio::test]
-    async fn a_locked_program_cannot_start_and_gets_its_own_mode_back() {
+    async fn locked_binary_cannot_start_and_unlock_restores_mode() {
         for case in 0..8 {
             let [first, second, is_late] = [1, 2, 4].map(|bit| case & bit != 0);
             let directory = tempfile::tempdir().unwrap();
@@ -131,7 +135,7 @@ mod tests {
                 if is_late {
                     drop(apply_before(&next, Some(0)).await.unwrap_err())
                 } else {
-                    drop(apply_binary(&next).await.unwrap())
+                    apply_binary(&next).await.unwrap();
                 }
             }
             discard(&install).await.unwrap();
@@ -140,7 +144,11 @@ mod tests {
             let is_denied =
                 started.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
             assert_eq!(
-                [is_locked(&install), is_denied, note(&install).exists()],
+                [
+                    is_locked(&install),
+                    is_denied,
+                    lock_file_path(&install).exists()
+                ],
                 [locked; 3],
                 "{case}"
             );

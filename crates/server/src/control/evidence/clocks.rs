@@ -10,18 +10,18 @@ use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
 use aegis_updates_core::base::numbers::reached_by_majority;
 use tokio::time::Instant;
 
-use super::{Evidence, listening_to};
+use super::{SampleStore, samples_for_term};
 use crate::control::replica::millis;
 
-impl Evidence {
+impl SampleStore {
     /// Records the wall clock reading from a member's health sample.
-    pub fn clock(&self, term: u64, member: MemberId, wall_ms: Option<u64>) {
-        self.clock_at(term, member, wall_ms, Instant::now());
+    pub fn record_clock(&self, term: u64, member: MemberId, wall_ms: Option<u64>) {
+        self.record_clock_at(term, member, wall_ms, Instant::now());
     }
 
-    fn clock_at(&self, term: u64, member: MemberId, wall_ms: Option<u64>, now: Instant) {
-        let mut listening = self.lock();
-        let clocks = &mut listening_to(&mut listening, term, now).clocks;
+    fn record_clock_at(&self, term: u64, member: MemberId, wall_ms: Option<u64>, now: Instant) {
+        let mut samples = self.lock();
+        let clocks = &mut samples_for_term(&mut samples, term, now).clocks;
         match wall_ms {
             Some(wall_ms) => clocks.insert(member, (now, wall_ms)),
             None => clocks.remove(&member),
@@ -29,7 +29,7 @@ impl Evidence {
     }
 
     /// Returns the latest time that a majority of `voters` has reached, or `None` if too few have
-    /// reported recently. `own_ms` is the local clock.
+    /// reported recently. `overhead_ms` is the local clock.
     ///
     /// A reading is advanced by the time since it arrived. Network delay therefore makes a clock
     /// appear behind, never ahead.
@@ -50,9 +50,9 @@ impl Evidence {
         (me, own_ms): (MemberId, u64),
         now: Instant,
     ) -> Option<u64> {
-        let listening = self.lock();
-        let known = listening.as_ref().filter(|known| known.term == term);
-        let reads = |voter: &MemberId| {
+        let samples = self.lock();
+        let known = samples.as_ref().filter(|known| known.term == term);
+        let reading = |voter: &MemberId| {
             if *voter == me {
                 return Some(own_ms);
             }
@@ -60,7 +60,7 @@ impl Evidence {
             let age = now.saturating_duration_since(*at);
             (age <= HEALTH_AGE_MAX.as_duration()).then(|| wall_ms.saturating_add(millis(age)))
         };
-        reached_by_majority(voters.iter().filter_map(reads), voters.len())
+        reached_by_majority(voters.iter().filter_map(reading), voters.len())
     }
 }
 
@@ -75,28 +75,28 @@ mod tests {
     const TEN_YEARS_MS: u64 = 10 * 365 * 86_400_000;
 
     #[test]
-    fn the_clock_of_one_moves_nothing_and_a_majority_must_be_heard_lately() {
-        let evidence = Evidence::default();
+    fn wall_time_needs_recent_clocks_from_a_majority() {
+        let evidence = SampleStore::default();
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
         let three = BTreeSet::from([ME, MemberId(2), MemberId(3)]);
-        let reads =
+        let reading =
             |term, own_ms, now| evidence.majority_wall_ms_at(term, &three, (ME, own_ms), now);
         let (ahead_ms, behind_ms) = (NOW_MS + TEN_YEARS_MS, NOW_MS - TEN_YEARS_MS);
-        assert_eq!(reads(3, ahead_ms, start), None);
-        evidence.clock_at(3, MemberId(2), Some(NOW_MS), start);
+        assert_eq!(reading(3, ahead_ms, start), None);
+        evidence.record_clock_at(3, MemberId(2), Some(NOW_MS), start);
         // With two readings, the majority has reached only the earlier one.
-        assert_eq!(reads(3, ahead_ms, after(1_000)), Some(NOW_MS + 1_000));
-        assert_eq!(reads(3, behind_ms, after(1_000)), Some(behind_ms));
-        evidence.clock_at(3, MemberId(3), Some(NOW_MS + 7), start);
-        assert_eq!(reads(3, ahead_ms, start), Some(NOW_MS + 7));
-        assert_eq!(reads(3, behind_ms, start), Some(NOW_MS));
-        assert_eq!(reads(3, ahead_ms, after(3_100)), None);
-        assert_eq!(reads(4, ahead_ms, start), None);
+        assert_eq!(reading(3, ahead_ms, after(1_000)), Some(NOW_MS + 1_000));
+        assert_eq!(reading(3, behind_ms, after(1_000)), Some(behind_ms));
+        evidence.record_clock_at(3, MemberId(3), Some(NOW_MS + 7), start);
+        assert_eq!(reading(3, ahead_ms, start), Some(NOW_MS + 7));
+        assert_eq!(reading(3, behind_ms, start), Some(NOW_MS));
+        assert_eq!(reading(3, ahead_ms, after(3_100)), None);
+        assert_eq!(reading(4, ahead_ms, start), None);
         // Learners are ignored, and so is a daemon that does not report its clock.
-        evidence.clock_at(3, MemberId(4), Some(ahead_ms), start);
-        evidence.clock_at(3, MemberId(3), None, start);
-        assert_eq!(reads(3, ahead_ms, start), Some(NOW_MS));
+        evidence.record_clock_at(3, MemberId(4), Some(ahead_ms), start);
+        evidence.record_clock_at(3, MemberId(3), None, start);
+        assert_eq!(reading(3, ahead_ms, start), Some(NOW_MS));
         let alone = BTreeSet::from([ME]);
         let own = evidence.majority_wall_ms_at(9, &alone, (ME, ahead_ms), start);
         assert_eq!(own, Some(ahead_ms));

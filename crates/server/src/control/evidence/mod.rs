@@ -17,10 +17,10 @@ use aegis_updates_api::member::HostView;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX};
-use aegis_updates_core::base::shared::in_order;
+use aegis_updates_core::base::shared::sorted_lookup;
 use aegis_updates_core::base::version;
 use aegis_updates_core::fleet::ca_replacement::Step;
-use aegis_updates_core::fleet::view::{ClusterView, Heard, Host, Sample, Voter};
+use aegis_updates_core::fleet::view::{ClusterView, Host, Liveness, Sample, Voter};
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_raft::view::{ConsensusView, Replication, Role};
 use tokio::sync::Notify;
@@ -33,31 +33,31 @@ const LAG_MAX: u64 = 128;
 
 /// The health samples of the current term. Every member has one, but only the leader's is used.
 #[derive(Default)]
-pub struct Evidence {
-    listening: Mutex<Option<Listening>>,
+pub struct SampleStore {
+    samples: Mutex<Option<TermSamples>>,
     arrived: Notify,
     /// The previous view, kept only to reuse its allocation. With a thousand hosts, allocating a
     /// view costs more than making a decision.
-    spare: Mutex<Arc<ClusterView>>,
+    previous_view: Mutex<Arc<ClusterView>>,
 }
 
 /// Everything received since `since`, when this member started to lead `term`.
-struct Listening {
+struct TermSamples {
     term: u64,
     since: Instant,
-    hosts: BTreeMap<NodeName, Known>,
+    hosts: BTreeMap<NodeName, HostRecord>,
     /// Each member's last reported wall clock, and when the report arrived.
     clocks: BTreeMap<MemberId, (Instant, u64)>,
 }
 
 /// What the leader knows about one host.
 #[derive(Default)]
-struct Known {
+struct HostRecord {
     newest: Option<(Instant, Arc<Sample>)>,
     /// The cluster versions that the daemon supports, from the latest sample.
     supports: Option<version::Supported>,
     /// The last completed CA rotation step, from the latest sample.
-    replaced: Option<Step>,
+    rotation_step: Option<Step>,
     applied: Option<u64>,
     unhealthy_since: Option<Instant>,
     /// The time and result of the leader's last probe of the database.
@@ -66,19 +66,19 @@ struct Known {
     served: Option<Instant>,
 }
 
-impl Evidence {
+impl SampleStore {
     /// Records a host's health sample, received as the leader of `term`.
-    pub fn take(
+    pub fn record_sample(
         &self,
         term: u64,
         node: NodeName,
         sample: Sample,
         supports: Option<version::Supported>,
     ) {
-        self.take_at(term, node, sample, supports, Instant::now());
+        self.record_sample_at(term, node, sample, supports, Instant::now());
     }
 
-    fn take_at(
+    fn record_sample_at(
         &self,
         term: u64,
         node: NodeName,
@@ -86,8 +86,8 @@ impl Evidence {
         supports: Option<version::Supported>,
         now: Instant,
     ) {
-        let mut listening = self.lock();
-        let known = listening_to(&mut listening, term, now)
+        let mut samples = self.lock();
+        let known = samples_for_term(&mut samples, term, now)
             .hosts
             .entry(node)
             .or_default();
@@ -99,27 +99,33 @@ impl Evidence {
         (known.probed, known.served) = (None, None);
         known.newest = Some((now, Arc::new(sample)));
         known.supports = supports;
-        drop(listening);
+        drop(samples);
         self.arrived.notify_one();
     }
 
     /// Records the applied index and CA rotation step that came with a host's latest sample.
-    pub fn followed(&self, term: u64, node: &NodeName, applied: Option<u64>, step: Option<Step>) {
-        let mut listening = self.lock();
-        let listening = listening.as_mut().filter(|known| known.term == term);
-        if let Some(known) = listening.and_then(|listening| listening.hosts.get_mut(node)) {
-            (known.applied, known.replaced) = (applied, step);
+    pub fn record_progress(
+        &self,
+        term: u64,
+        node: &NodeName,
+        applied: Option<u64>,
+        step: Option<Step>,
+    ) {
+        let mut samples = self.lock();
+        let samples = samples.as_mut().filter(|known| known.term == term);
+        if let Some(known) = samples.and_then(|samples| samples.hosts.get_mut(node)) {
+            (known.applied, known.rotation_step) = (applied, step);
         }
     }
 
     /// Records the result of the leader's own probe of an unreachable host's database.
-    pub fn probed(&self, term: u64, node: NodeName, serves: bool) {
-        self.probed_at(term, node, serves, Instant::now());
+    pub fn record_probe(&self, term: u64, node: NodeName, serves: bool) {
+        self.record_probe_at(term, node, serves, Instant::now());
     }
 
-    fn probed_at(&self, term: u64, node: NodeName, serves: bool, now: Instant) {
-        let mut listening = self.lock();
-        let known = listening_to(&mut listening, term, now)
+    fn record_probe_at(&self, term: u64, node: NodeName, serves: bool, now: Instant) {
+        let mut samples = self.lock();
+        let known = samples_for_term(&mut samples, term, now)
             .hosts
             .entry(node)
             .or_default();
@@ -130,16 +136,16 @@ impl Evidence {
     }
 
     /// Waits for the next sample. Each sample wakes one waiter.
-    pub async fn arrival(&self) {
+    pub async fn wait_for_sample(&self) {
         self.arrived.notified().await;
     }
 
     /// Whether the host's latest sample in this term is at most `within` old.
-    pub fn heard_within(&self, term: u64, node: &NodeName, within: Duration) -> bool {
-        let listening = self.lock();
-        let known = listening.as_ref().filter(|known| known.term == term);
+    pub fn seen_within(&self, term: u64, node: &NodeName, within: Duration) -> bool {
+        let samples = self.lock();
+        let known = samples.as_ref().filter(|known| known.term == term);
         known
-            .and_then(|listening| listening.hosts.get(node))
+            .and_then(|samples| samples.hosts.get(node))
             .and_then(|known| known.newest.as_ref())
             .is_some_and(|(at, _)| at.elapsed() <= within)
     }
@@ -149,19 +155,23 @@ impl Evidence {
     pub fn view(&self, state: &State, consensus: &ConsensusView) -> Arc<ClusterView> {
         let leading = consensus.role == Role::Leader;
         let term = &state.head.term;
-        let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut spare = self
+            .previous_view
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let mut hosts = Arc::get_mut(&mut spare)
             .map(|before| take(&mut before.hosts))
             .unwrap_or_default();
         if leading {
-            let (mut listening, now) = (self.lock(), Instant::now());
-            listening_to(&mut listening, consensus.term, now).tell(&mut hosts, state, now);
+            let (mut samples, now) = (self.lock(), Instant::now());
+            samples_for_term(&mut samples, consensus.term, now)
+                .update_hosts(&mut hosts, state, now);
         } else {
             hosts.clear()
         }
         *spare = Arc::new(ClusterView {
             me: Some(MemberId(consensus.id)),
-            leads: leading && term.number == consensus.term && term.opened,
+            is_leader: leading && term.number == consensus.term && term.opened,
             term: consensus.term,
             quorum_ack_age: consensus.quorum_ack_age.map(|age| Millis(millis(age))),
             membership_changing: consensus.membership_changing,
@@ -186,20 +196,22 @@ impl Evidence {
         view.hosts.clone().into_iter().map(shown).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Listening>> {
-        self.listening
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Option<TermSamples>> {
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Returns the samples of `term`, discarding those of any other term.
-fn listening_to(listening: &mut Option<Listening>, term: u64, now: Instant) -> &mut Listening {
-    let stale = listening.as_ref().is_none_or(|known| known.term != term);
+fn samples_for_term(
+    samples: &mut Option<TermSamples>,
+    term: u64,
+    now: Instant,
+) -> &mut TermSamples {
+    let stale = samples.as_ref().is_none_or(|known| known.term != term);
     if stale {
-        *listening = None;
+        *samples = None;
     }
-    listening.get_or_insert_with(|| Listening {
+    samples.get_or_insert_with(|| TermSamples {
         term,
         since: now,
         hosts: BTreeMap::new(),
@@ -207,49 +219,49 @@ fn listening_to(listening: &mut Option<Listening>, term: u64, now: Instant) -> &
     })
 }
 
-impl Listening {
+impl TermSamples {
     /// Overwrites `hosts` with the current status of exactly the nodes in `state`.
-    fn tell(&self, hosts: &mut BTreeMap<NodeName, Host>, state: &State, now: Instant) {
+    fn update_hosts(&self, hosts: &mut BTreeMap<NodeName, Host>, state: &State, now: Instant) {
         if !hosts.keys().eq(state.nodes.keys()) {
             let names = state.nodes.keys().cloned();
             *hosts = names.map(|name| (name, Host::default())).collect();
         }
-        let mut known = in_order(&self.hosts);
+        let mut known = sorted_lookup(&self.hosts);
         for (name, host) in hosts {
-            *host = self.host(known(name), take(&mut host.heard), now);
+            *host = self.host(known(name), take(&mut host.liveness), now);
         }
     }
 
     /// Computes one host's status. `before` is used only to reuse its `Arc` if the sample is
     /// unchanged.
-    fn host(&self, known: Option<&Known>, before: Heard, now: Instant) -> Host {
+    fn host(&self, known: Option<&HostRecord>, before: Liveness, now: Instant) -> Host {
         let since = |at: Instant| now.saturating_duration_since(at);
-        let nothing = Known::default();
+        let nothing = HostRecord::default();
         let known = known.unwrap_or(&nothing);
-        let young = HEALTH_AGE_MAX.as_duration();
+        let max_age = HEALTH_AGE_MAX.as_duration();
         let last = known.newest.as_ref().map_or(self.since, |(at, _)| *at);
         let age = Millis(millis(since(last)));
         let heard = match &known.newest {
-            None => Heard::Unknown,
-            Some((_, sample)) if age <= HEALTH_AGE_MAX => Heard::Lately {
+            None => Liveness::Unknown,
+            Some((_, sample)) if age <= HEALTH_AGE_MAX => Liveness::Recent {
                 age,
                 sample: match before {
-                    Heard::Lately { sample: same, .. } if Arc::ptr_eq(&same, sample) => same,
+                    Liveness::Recent { sample: same, .. } if Arc::ptr_eq(&same, sample) => same,
                     _ => sample.clone(),
                 },
             },
-            Some(_) => Heard::Silent { age },
+            Some(_) => Liveness::Unreachable { age },
         };
         Host {
-            heard,
-            silent_for: age,
+            liveness: heard,
+            unreachable_for: age,
             unhealthy_for: known.unhealthy_since.map(|at| Millis(millis(since(at)))),
             probed: known
                 .probed
-                .filter(|(at, _)| since(*at) <= young)
+                .filter(|(at, _)| since(*at) <= max_age)
                 .map(|(_, serves)| serves),
             served_ago: known.served.map(|at| Millis(millis(since(at)))),
-            replaced: known.replaced,
+            ca_rotation_step: known.rotation_step,
             applied: known.applied,
         }
     }
@@ -257,14 +269,14 @@ impl Listening {
 
 fn voters(consensus: &ConsensusView) -> BTreeMap<MemberId, Voter> {
     let voter = |id: &u64| {
-        let caught_up = counts(consensus, *id);
+        let caught_up = counts_for_quorum(consensus, *id);
         (MemberId(*id), Voter { caught_up })
     };
     consensus.voters.iter().map(voter).collect()
 }
 
 /// Whether a member currently counts toward a quorum: it is the leader, or is caught up with it.
-pub fn counts(consensus: &ConsensusView, id: u64) -> bool {
+pub fn counts_for_quorum(consensus: &ConsensusView, id: u64) -> bool {
     let known = consensus.replication.get(&id);
     id == consensus.id || known.is_some_and(|known| caught_up(known, consensus.last_log))
 }
@@ -274,9 +286,9 @@ pub fn counts(consensus: &ConsensusView, id: u64) -> bool {
 pub fn caught_up(replication: &Replication, last_log: Option<u64>) -> bool {
     let last_log = last_log.unwrap_or(0);
     let near = |matched| last_log.saturating_sub(matched) <= LAG_MAX;
-    let answered = replication.last_contact_age;
+    let contact_age = replication.last_contact_age;
     replication.matched.is_some_and(near)
-        && answered.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX.as_duration())
+        && contact_age.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX.as_duration())
 }
 
 #[cfg(test)]
@@ -287,13 +299,14 @@ mod tests {
 
     /// The whole log of a new cluster is shorter than `LAG_MAX`.
     #[test]
-    fn one_that_holds_nothing_has_not_caught_up_with_a_short_log() {
+    fn empty_member_is_not_caught_up_with_short_log() {
         let known = |matched| Replication {
             matched,
             last_contact_age: Some(Duration::ZERO),
         };
-        let asked = [None, Some(0), Some(90)].map(|matched| caught_up(&known(matched), Some(113)));
-        assert_eq!(asked, [false, true, true]);
+        let results =
+            [None, Some(0), Some(90)].map(|matched| caught_up(&known(matched), Some(113)));
+        assert_eq!(results, [false, true, true]);
     }
 
     pub(super) fn sample(healthy: bool) -> Sample {
@@ -311,74 +324,80 @@ mod tests {
         }
     }
 
-    fn host(evidence: &Evidence, term: u64, at: Instant) -> Host {
-        let mut listening = evidence.lock();
-        let listening = listening_to(&mut listening, term, at);
-        listening.host(listening.hosts.values().next(), Heard::Unknown, at)
+    fn host(evidence: &SampleStore, term: u64, at: Instant) -> Host {
+        let mut samples = evidence.lock();
+        let samples = samples_for_term(&mut samples, term, at);
+        samples.host(samples.hosts.values().next(), Liveness::Unknown, at)
     }
 
     #[test]
-    fn a_sample_grows_old_and_a_new_term_knows_nothing() {
-        let evidence = Evidence::default();
+    fn samples_expire_and_a_new_term_starts_empty() {
+        let evidence = SampleStore::default();
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
-        assert_eq!(host(&evidence, 3, start).heard, Heard::Unknown);
-        evidence.take_at(3, "a".parse().unwrap(), sample(true), None, after(500));
+        assert_eq!(host(&evidence, 3, start).liveness, Liveness::Unknown);
+        evidence.record_sample_at(3, "a".parse().unwrap(), sample(true), None, after(500));
         assert_eq!(host(&evidence, 3, after(1_500)).fresh_health(), Some(true));
         let silent = host(&evidence, 3, after(4_500));
-        assert_eq!(silent.heard, Heard::Silent { age: Millis(4_000) });
-        assert_eq!(silent.silent_for, Millis(4_000));
+        assert_eq!(
+            silent.liveness,
+            Liveness::Unreachable { age: Millis(4_000) }
+        );
+        assert_eq!(silent.unreachable_for, Millis(4_000));
         let new = host(&evidence, 4, after(4_500));
-        assert_eq!((new.heard, new.silent_for), (Heard::Unknown, Millis(0)));
+        assert_eq!(
+            (new.liveness, new.unreachable_for),
+            (Liveness::Unknown, Millis(0))
+        );
     }
 
     #[test]
-    fn nothing_of_the_view_before_is_believed() {
-        let (evidence, start) = (Evidence::default(), Instant::now());
-        let state = aegis_updates_core::state_machine::test_log::Log::of(3).state;
+    fn reused_view_keeps_no_stale_data() {
+        let (evidence, start) = (SampleStore::default(), Instant::now());
+        let state = aegis_updates_core::state_machine::test_log::TestCluster::with_nodes(3).state;
         let first = state.nodes.keys().next().unwrap().clone();
         let mut hosts = BTreeMap::from([("gone".parse().unwrap(), Host::default())]);
-        let mut look = |term, ms| {
-            let (mut listening, at) = (evidence.lock(), start + Duration::from_millis(ms));
-            listening_to(&mut listening, term, at).tell(&mut hosts, &state, at);
+        let mut health_at = |term, ms| {
+            let (mut samples, at) = (evidence.lock(), start + Duration::from_millis(ms));
+            samples_for_term(&mut samples, term, at).update_hosts(&mut hosts, &state, at);
             assert!(hosts.keys().eq(state.nodes.keys()));
             hosts[&first].fresh_health()
         };
-        evidence.take_at(3, first.clone(), sample(true), None, start);
-        assert_eq!([look(3, 1), look(3, 4_000)], [Some(true), None]);
-        assert_eq!(look(3, 2), Some(true));
-        evidence.take_at(3, first.clone(), sample(false), None, start);
-        assert_eq!([look(3, 3), look(4, 4)], [Some(false), None]);
+        evidence.record_sample_at(3, first.clone(), sample(true), None, start);
+        assert_eq!([health_at(3, 1), health_at(3, 4_000)], [Some(true), None]);
+        assert_eq!(health_at(3, 2), Some(true));
+        evidence.record_sample_at(3, first.clone(), sample(false), None, start);
+        assert_eq!([health_at(3, 3), health_at(4, 4)], [Some(false), None]);
     }
 
     #[test]
-    fn sickness_is_counted_from_its_first_sample_and_ends_with_a_healthy_one() {
-        let evidence = Evidence::default();
+    fn unhealthy_duration_runs_from_first_unhealthy_sample() {
+        let evidence = SampleStore::default();
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
         for (at, healthy) in [(0, true), (1_000, false), (2_000, false)] {
-            evidence.take_at(3, "a".parse().unwrap(), sample(healthy), None, after(at));
+            evidence.record_sample_at(3, "a".parse().unwrap(), sample(healthy), None, after(at));
         }
-        let sick = host(&evidence, 3, after(2_500));
-        assert_eq!(sick.unhealthy_for, Some(Millis(1_500)));
-        evidence.take_at(3, "a".parse().unwrap(), sample(true), None, after(3_000));
+        let unhealthy = host(&evidence, 3, after(2_500));
+        assert_eq!(unhealthy.unhealthy_for, Some(Millis(1_500)));
+        evidence.record_sample_at(3, "a".parse().unwrap(), sample(true), None, after(3_000));
         assert_eq!(host(&evidence, 3, after(3_000)).unhealthy_for, None);
     }
 
     #[test]
-    fn a_look_that_finds_it_serving_ends_a_loss_and_is_forgotten_with_the_next_sample() {
-        let evidence = Evidence::default();
+    fn successful_probe_clears_unhealthy_until_next_sample() {
+        let evidence = SampleStore::default();
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
         let name = || "a".parse().unwrap();
-        evidence.take_at(3, name(), sample(false), None, start);
-        evidence.probed_at(3, name(), true, after(4_000));
-        evidence.probed_at(3, name(), false, after(5_000));
+        evidence.record_sample_at(3, name(), sample(false), None, start);
+        evidence.record_probe_at(3, name(), true, after(4_000));
+        evidence.record_probe_at(3, name(), false, after(5_000));
         let silent = host(&evidence, 3, after(6_000));
         assert_eq!((silent.probed, silent.unhealthy_for), (Some(false), None));
-        assert_eq!(silent.silent_for, Millis(6_000));
+        assert_eq!(silent.unreachable_for, Millis(6_000));
         assert_eq!(silent.served_ago, Some(Millis(2_000)));
-        evidence.take_at(3, name(), sample(false), None, after(7_000));
+        evidence.record_sample_at(3, name(), sample(false), None, after(7_000));
         let heard = host(&evidence, 3, after(7_500));
         assert_eq!(heard.served_ago, None);
         assert_eq!(heard.unhealthy_for, Some(Millis(500)));

@@ -7,18 +7,18 @@ use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
 use aegis_updates_core::base::version::Supported;
 use tokio::time::Instant;
 
-use super::{Evidence, Known};
+use super::{HostRecord, SampleStore};
 
-impl Evidence {
+impl SampleStore {
     /// Returns the supported versions of the nodes that have sent a recent sample in `term`.
     pub fn supported(&self, term: u64) -> BTreeMap<NodeName, Supported> {
         self.supported_at(term, Instant::now())
     }
 
     fn supported_at(&self, term: u64, now: Instant) -> BTreeMap<NodeName, Supported> {
-        let listening = self.lock();
-        let known = listening.as_ref().filter(|known| known.term == term);
-        let fresh = |known: &Known| {
+        let samples = self.lock();
+        let known = samples.as_ref().filter(|known| known.term == term);
+        let fresh = |known: &HostRecord| {
             let (at, _) = known.newest.as_ref()?;
             let age = now.saturating_duration_since(*at);
             known
@@ -27,7 +27,7 @@ impl Evidence {
         };
         known
             .into_iter()
-            .flat_map(|listening| &listening.hosts)
+            .flat_map(|samples| &samples.hosts)
             .filter_map(|(name, known)| Some((name.clone(), fresh(known)?)))
             .collect()
     }
@@ -41,19 +41,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_daemon_supports_is_known_only_while_it_is_heard() {
-        let evidence = Evidence::default();
+    fn supported_versions_expire_with_the_sample() {
+        let evidence = SampleStore::default();
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
         let name: NodeName = "a".parse().unwrap();
-        let told = Some(Supported::OURS);
-        evidence.take_at(3, name.clone(), sample(true), told, start);
+        let reported = Some(Supported::OURS);
+        evidence.record_sample_at(3, name.clone(), sample(true), reported, start);
         let known = BTreeMap::from([(name.clone(), Supported::OURS)]);
         assert_eq!(evidence.supported_at(3, after(2_900)), known);
         assert_eq!(evidence.supported_at(3, after(3_100)), BTreeMap::new());
         assert_eq!(evidence.supported_at(4, start), BTreeMap::new());
         // The daemon was replaced by one that does not report its versions.
-        evidence.take_at(3, name, sample(true), None, after(100));
+        evidence.record_sample_at(3, name, sample(true), None, after(100));
         assert_eq!(evidence.supported_at(3, after(200)), BTreeMap::new());
     }
 }

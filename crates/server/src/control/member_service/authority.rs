@@ -13,11 +13,11 @@ use std::time::{Duration, SystemTime};
 use aegis_updates_core::base::address::host_of;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::fleet::ca_replacement::{Phase, Replacement, Step};
-use aegis_updates_core::state_machine::commands::{Command, ReplaceAuthority};
+use aegis_updates_core::fleet::ca_replacement::{CaRotation, Phase, Step};
+use aegis_updates_core::state_machine::commands::{Command, StartCaRotation};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_host::files::off_runtime;
+use aegis_updates_host::files::run_blocking;
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use aegis_updates_raft::store;
 use futures_util::future::BoxFuture;
@@ -25,15 +25,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::MemberService;
-use super::membership::STEER_TIMEOUT;
+use super::membership::OPERATION_TIMEOUT;
 use crate::control::clock::wall_ms;
 use crate::control::peers::client;
 use crate::control::peers::wire::{
-    self, Answer, AuthorityAnswer, CertifyAnswer, CertifyAsk, ReplaceAsk, SteerAnswer,
+    self, AuthorityResponse, CertifyRequest, CertifyResponse, LeaderResponse, MembershipResponse,
+    RotateCaRequest,
 };
-use crate::control::service::{Call, WriteError};
+use crate::control::service::{WriteError, WriteRequest};
 
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This member's TLS credentials, and the CAs whose private keys it holds.
 #[derive(Clone, PartialEq, Eq)]
@@ -43,7 +44,7 @@ pub struct Keys {
 }
 
 /// The keys that are in use. They always match the files on disk.
-pub(super) struct Held(Mutex<Inner>);
+pub(super) struct KeyStore(Mutex<Inner>);
 
 struct Inner {
     keys: Keys,
@@ -52,7 +53,7 @@ struct Inner {
     /// False if the member's certificate expires before that CA.
     lasts_as_long_as_ca: bool,
     /// The last step of a CA rotation that this host has completed.
-    replaced: Option<Step>,
+    completed_step: Option<Step>,
 }
 
 impl Keys {
@@ -67,18 +68,18 @@ impl Keys {
     }
 
     fn authority(&self, wanted: Digest) -> Option<&Authority> {
-        let is_wanted = |held: &&Authority| id(held) == Some(wanted);
+        let is_wanted = |held: &&Authority| fingerprint(held) == Some(wanted);
         self.authorities.iter().find(is_wanted)
     }
 }
 
-impl Held {
+impl KeyStore {
     pub(super) fn new(keys: Keys) -> Self {
         Self(Mutex::new(Inner {
             issuer: keys.issuer(),
             lasts_as_long_as_ca: keys.lasts_as_long_as_ca(),
             keys,
-            replaced: None,
+            completed_step: None,
         }))
     }
 
@@ -100,30 +101,32 @@ impl MemberService {
     pub(super) fn signer(&self) -> Option<Authority> {
         let step = step(&self.replica.state());
         let new = step.filter(|step| step.phase != Phase::Trust);
-        let held = self.held.lock();
-        let signs = new.map(|step| step.authority).or(held.issuer)?;
-        held.keys.authority(signs).cloned()
+        let held = self.key_store.lock();
+        let signing_ca = new.map(|step| step.authority).or(held.issuer)?;
+        held.keys.authority(signing_ca).cloned()
     }
 
     /// Returns the newest CA's certificate and key, but only to a voter.
-    pub fn give_authority(&self, to: MemberId) -> AuthorityAnswer {
+    pub fn handle_authority_request(&self, to: MemberId) -> AuthorityResponse {
         let votes = self.replica.consensus().voters.contains(&to.0);
-        let newest = self.newest().filter(|_| votes)?;
-        let held = self.held.lock();
+        let newest = self.newest_ca().filter(|_| votes)?;
+        let held = self.key_store.lock();
         let held = held.keys.authority(newest)?;
         tracing::info!(%to, "sent the CA key to a voter");
         Some((held.certificate_pem.clone(), held.key_pem.clone()))
     }
 
     /// Issues a certificate from the newest CA for a member's existing key.
-    pub fn certify(&self, member: MemberId, ask: &CertifyAsk) -> CertifyAnswer {
+    pub fn certify(&self, member: MemberId, message: &CertifyRequest) -> CertifyResponse {
         // Sign in any phase, because the requester may have applied the next phase before this
         // member.
-        let signs = self.newest().filter(|newest| *newest == ask.authority)?;
-        let signer = self.held.keys().authority(signs).cloned()?;
+        let signing_ca = self
+            .newest_ca()
+            .filter(|newest| *newest == message.authority)?;
+        let signer = self.key_store.keys().authority(signing_ca).cloned()?;
         let state = self.replica.state();
         let (node, cluster) = (state.node_of_member(member)?, state.head.cluster.as_ref()?);
-        let key = Digest::from_bytes(pki::public_key(&ask.csr_pem).ok()?);
+        let key = Digest::from_bytes(pki::public_key_hash(&message.csr_pem).ok()?);
         if node.key.is_some_and(|known| known != key) {
             return None;
         }
@@ -132,43 +135,43 @@ impl MemberService {
             member: member.0,
             incarnation: cluster.incarnation,
         };
-        let (group, hosts) = (group.group(), [host_of(&node.peer)]);
-        let issued = signer.issue(&ask.csr_pem, &group, member.0, &hosts, self.wall_time());
+        let (group, hosts) = (group.certificate_cluster_name(), [host_of(&node.peer)]);
+        let issued = signer.issue(&message.csr_pem, &group, member.0, &hosts, self.wall_time());
         issued.ok()
     }
 
     /// Returns the last completed rotation step, which each health sample reports to the leader.
-    pub(super) fn replaced(&self) -> Option<Step> {
-        self.held.lock().replaced
+    pub(super) fn completed_rotation_step(&self) -> Option<Step> {
+        self.key_store.lock().completed_step
     }
 
     /// Brings this member's keys up to date. A voter fetches the newest CA's key, and every member
     /// performs the current step of a rotation. Safe to interrupt at any point.
-    pub(super) async fn follow_ca(&self) -> Result<(), String> {
-        let _one = self.renewing.lock().await;
+    pub(super) async fn reconcile_keys(&self) -> Result<(), String> {
+        let _guard = self.keys_lock.lock().await;
         let state = self.replica.state();
         let (me, view) = (self.replica.me(), self.replica.consensus());
-        let before = self.held.keys();
+        let before = self.key_store.keys();
         let mut keys = before.clone();
         if view.voters.contains(&me.0)
-            && let Some(newest) = self.newest()
+            && let Some(newest) = self.newest_ca()
             && keys.authority(newest).is_none()
         {
-            keys.authorities.push(self.fetch(newest).await?);
+            keys.authorities.push(self.fetch_authority(newest).await?);
         }
         if let Some(replacement) = &state.head.authority {
-            self.fit(&mut keys, replacement).await?;
-        } else if keys == before && !self.held.lock().lasts_as_long_as_ca {
+            self.apply_rotation_step(&mut keys, replacement).await?;
+        } else if keys == before && !self.key_store.lock().lasts_as_long_as_ca {
             self.renew_certificate(&mut keys.credentials).await?;
         }
         if keys != before {
-            return self.take_into_use(keys).await;
+            return self.install_keys(keys).await;
         }
         // The step is complete only once older connections have closed. They may have been
         // authenticated with a CA that the next phase drops.
         let step = step(&state);
-        if self.replaced() != step && self.replica.member().is_renewed() {
-            self.held.lock().replaced = step;
+        if self.completed_rotation_step() != step && self.replica.member().is_renewed() {
+            self.key_store.lock().completed_step = step;
         }
         Ok(())
     }
@@ -177,10 +180,10 @@ impl MemberService {
     /// certificates for 90 days, and the cluster would stop when they expire.
     async fn renew_certificate(&self, credentials: &mut Credentials) -> Result<(), String> {
         let authority = self
-            .held
+            .key_store
             .issuer()
             .ok_or("this host does not trust the CA that issued its certificate")?;
-        let issued = self.ask_certificate(credentials, authority).await?;
+        let issued = self.request_certificate(credentials, authority).await?;
         if !pki::is_signed_by(&issued, &credentials.authority_pem, self.wall_time()) {
             return Err("the renewed certificate is not valid for the cluster's CA".to_owned());
         }
@@ -189,26 +192,31 @@ impl MemberService {
     }
 
     /// Updates `keys` as the current phase of the rotation requires.
-    async fn fit(&self, keys: &mut Keys, replacement: &Replacement) -> Result<(), String> {
-        let Replacement {
+    async fn apply_rotation_step(
+        &self,
+        keys: &mut Keys,
+        replacement: &CaRotation,
+    ) -> Result<(), String> {
+        let CaRotation {
             certificate_pem,
             step,
         } = replacement;
-        let shown = keys.issuer();
+        let current_issuer = keys.issuer();
         if step.phase == Phase::Trust {
             // New certificates have the CA's validity period. No member may present one until it is
             // valid by every host's clock.
             if !pki::is_valid_at(certificate_pem, self.wall_time()) {
                 return Err("the new CA certificate is not valid at this host's current time; check its clock".to_owned());
             }
-            let old = shown.and_then(|shown| keys.credentials.trusted(*shown.as_bytes()));
+            let old = current_issuer
+                .and_then(|current_issuer| keys.credentials.trusted(*current_issuer.as_bytes()));
             let old = old.ok_or("this host does not trust the CA that issued its certificate")?;
             keys.credentials.authority_pem = format!("{old}{certificate_pem}");
             return Ok(());
         }
-        if shown != Some(step.authority) {
+        if current_issuer != Some(step.authority) {
             let issued = self
-                .ask_certificate(&keys.credentials, step.authority)
+                .request_certificate(&keys.credentials, step.authority)
                 .await?;
             if !pki::is_signed_by(&issued, certificate_pem, self.wall_time()) {
                 return Err("the issued certificate is not valid for the new CA".to_owned());
@@ -219,44 +227,44 @@ impl MemberService {
             let new = keys.credentials.trusted(*step.authority.as_bytes());
             keys.credentials.authority_pem = new.ok_or("this host does not trust the new CA")?;
             keys.authorities
-                .retain(|held| id(held) == Some(step.authority));
+                .retain(|held| fingerprint(held) == Some(step.authority));
         }
         Ok(())
     }
 
     /// Obtains a certificate from `authority`. Signs it locally if this member has the key, and
     /// otherwise asks the voters.
-    async fn ask_certificate(
+    async fn request_certificate(
         &self,
         credentials: &Credentials,
         authority: Digest,
     ) -> Result<String, String> {
-        let request = Request::again(credentials).map_err(|error| error.to_string())?;
-        let ask = CertifyAsk {
+        let request = Request::for_existing_key(credentials).map_err(|error| error.to_string())?;
+        let message = CertifyRequest {
             authority,
             csr_pem: request.csr_pem,
         };
-        if let Some(issued) = self.certify(self.replica.me(), &ask) {
+        if let Some(issued) = self.certify(self.replica.me(), &message) {
             return Ok(issued);
         }
-        let issued = self.ask_voters(wire::CERTIFY, &ask, |issued| issued);
+        let issued = self.ask_voters(wire::CERTIFY, &message, |issued| issued);
         issued
             .await
             .ok_or_else(|| "failed to reach a voter that can sign with the new CA".to_owned())
     }
 
     /// Fetches a CA's certificate and key from another voter.
-    async fn fetch(&self, wanted: Digest) -> Result<Authority, String> {
-        let taken = |answer: AuthorityAnswer| {
-            let (certificate_pem, key_pem) = answer?;
+    async fn fetch_authority(&self, wanted: Digest) -> Result<Authority, String> {
+        let accept = |response: AuthorityResponse| {
+            let (certificate_pem, key_pem) = response?;
             let got = Authority {
                 certificate_pem,
                 key_pem,
             };
             // A lagging voter can return the previous CA.
-            (id(&got) == Some(wanted)).then_some(got)
+            (fingerprint(&got) == Some(wanted)).then_some(got)
         };
-        let got = self.ask_voters(wire::AUTHORITY, &(), taken);
+        let got = self.ask_voters(wire::AUTHORITY, &(), accept);
         got.await
             .ok_or_else(|| "failed to reach a voter that has the CA key".to_owned())
     }
@@ -265,15 +273,15 @@ impl MemberService {
     async fn ask_voters<A: Serialize, T: DeserializeOwned, W>(
         &self,
         path: &str,
-        ask: &A,
+        message: &A,
         wanted: impl Fn(T) -> Option<W>,
     ) -> Option<W> {
         let peers = self.replica.member().peer_client();
         let me = self.replica.me();
         let voters = self.replica.consensus().voters.into_iter().map(MemberId);
         for voter in voters.filter(|voter| *voter != me) {
-            let answer = client::ask(&peers, voter, path, ask, ASK_TIMEOUT).await;
-            if let Some(found) = answer.ok().and_then(&wanted) {
+            let response = client::request(&peers, voter, path, message, REQUEST_TIMEOUT).await;
+            if let Some(found) = response.ok().and_then(&wanted) {
                 return Some(found);
             }
         }
@@ -282,15 +290,15 @@ impl MemberService {
 
     /// Saves the keys and then starts using them. In this order, a crash cannot revert the host to
     /// credentials that other members believe it has replaced.
-    async fn take_into_use(&self, keys: Keys) -> Result<(), String> {
-        let (local_host, kept) = (Arc::clone(&self.local_host), keys.clone());
-        let written = off_runtime(move || local_host.keep(&kept)).await;
+    async fn install_keys(&self, keys: Keys) -> Result<(), String> {
+        let (local_host, to_save) = (Arc::clone(&self.local_host), keys.clone());
+        let written = run_blocking(move || local_host.save_keys(&to_save)).await;
         written.map_err(|error| error.to_string())?;
-        if keys.credentials != self.held.lock().keys.credentials {
+        if keys.credentials != self.key_store.lock().keys.credentials {
             let renewed = self.replica.member().renew(&keys.credentials);
             renewed.map_err(|error| error.to_string())?;
         }
-        let mut held = self.held.lock();
+        let mut held = self.key_store.lock();
         held.issuer = keys.issuer();
         held.lasts_as_long_as_ca = keys.lasts_as_long_as_ca();
         held.keys = keys;
@@ -298,72 +306,76 @@ impl MemberService {
     }
 
     /// Starts a CA rotation on the leader, forwarding the request if necessary.
-    pub(super) async fn replace_anywhere(&self, ask: ReplaceAsk) -> Result<Reply, WriteError> {
-        let here = || -> BoxFuture<'_, _> { Box::pin(self.replace(&ask)) };
-        self.ask_leader(wire::REPLACE, &ask, here, STEER_TIMEOUT)
+    pub(super) async fn rotate_ca_via_leader(
+        &self,
+        message: RotateCaRequest,
+    ) -> Result<Reply, WriteError> {
+        let here = || -> BoxFuture<'_, _> { Box::pin(self.handle_rotate_ca(&message)) };
+        self.call_leader(wire::ROTATE_CA, &message, here, OPERATION_TIMEOUT)
             .await?
     }
 
     /// Starts a CA rotation if this member is the leader. The new key is on disk before the command
     /// is proposed.
-    pub async fn replace(&self, ask: &ReplaceAsk) -> SteerAnswer {
-        if !self.leads() {
-            return Answer::NotLeader;
+    pub async fn handle_rotate_ca(&self, message: &RotateCaRequest) -> MembershipResponse {
+        if !self.is_leader() {
+            return LeaderResponse::NotLeader;
         }
-        let _one = self.renewing.lock().await;
+        let _guard = self.keys_lock.lock().await;
         let state = self.replica.state();
         if step(&state).is_some_and(|step| step.phase != Phase::Trust) {
-            return Answer::Known(Ok(Reply::Unchanged));
+            return LeaderResponse::Known(Ok(Reply::Unchanged));
         }
         let refused = |why: String| {
             let refusal = Refusal::CaNotReplaced { why };
-            Answer::Known(Err(WriteError::Refused(refusal)))
+            LeaderResponse::Known(Err(WriteError::Refused(refusal)))
         };
-        let new = match &ask.given {
+        let new = match &message.given {
             Some((certificate_pem, key_pem)) => {
-                Authority::given(certificate_pem, key_pem, self.wall_time())
+                Authority::import(certificate_pem, key_pem, self.wall_time())
             }
             // Date the CA by the majority's clock, so that it is immediately valid on every host.
-            None => Authority::create(&self.identity.cluster, time(self.replica.wall_ms())),
+            None => Authority::create(&self.identity.cluster, system_time(self.replica.wall_ms())),
         };
         let new = match new {
             Ok(new) => new,
             Err(error) => return refused(error.to_string()),
         };
-        let Some(authority) = id(&new).filter(|new| Some(*new) != self.held.issuer()) else {
+        let Some(authority) = fingerprint(&new).filter(|new| Some(*new) != self.key_store.issuer())
+        else {
             return refused("the cluster already uses this CA".to_owned());
         };
-        let command = Command::ReplaceAuthority(ReplaceAuthority {
+        let command = Command::StartCaRotation(StartCaRotation {
             certificate_pem: new.certificate_pem.clone(),
             authority,
         });
-        let mut keys = self.held.keys();
+        let mut keys = self.key_store.keys();
         keys.authorities.push(new);
-        if let Err(why) = self.take_into_use(keys).await {
+        if let Err(why) = self.install_keys(keys).await {
             return refused(why);
         }
-        let call = Call {
-            actor: ask.actor.clone(),
-            reason: ask.reason.clone(),
+        let call = WriteRequest {
+            actor: message.actor.clone(),
+            reason: message.reason.clone(),
             request: None,
             command,
         };
-        Answer::Known(self.put(call).await)
+        LeaderResponse::Known(self.write_as_leader(call).await)
     }
 
     /// Returns the fingerprint of the newest CA, whose key every voter must hold.
-    fn newest(&self) -> Option<Digest> {
+    fn newest_ca(&self) -> Option<Digest> {
         let step = step(&self.replica.state());
-        step.map(|step| step.authority).or(self.held.issuer())
+        step.map(|step| step.authority).or(self.key_store.issuer())
     }
 
     /// Returns this host's own wall clock, which is the one that TLS validation uses.
     pub(super) fn wall_time(&self) -> SystemTime {
-        time(wall_ms(&self.replica.clock().now()))
+        system_time(wall_ms(&self.replica.clock().now()))
     }
 }
 
-fn time(wall_ms: u64) -> SystemTime {
+fn system_time(wall_ms: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(wall_ms)
 }
 
@@ -372,7 +384,7 @@ fn step(state: &State) -> Option<Step> {
 }
 
 /// Returns the SHA-256 digest of the CA's certificate.
-fn id(authority: &Authority) -> Option<Digest> {
-    let id = pki::fingerprint(&authority.certificate_pem).ok()?;
-    Some(Digest::from_bytes(id))
+fn fingerprint(authority: &Authority) -> Option<Digest> {
+    let fingerprint = pki::fingerprint(&authority.certificate_pem).ok()?;
+    Some(Digest::from_bytes(fingerprint))
 }

@@ -10,57 +10,59 @@ use aegis_updates_core::base::address::host_of;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::version;
 use aegis_updates_core::state_machine::commands::Command;
-use aegis_updates_core::state_machine::refusal::{Refusal, Unfit};
+use aegis_updates_core::state_machine::refusal::{Refusal, UnsupportedMember};
 use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_raft::network::{JOIN, PeerIdentity};
 use aegis_updates_raft::store;
 
 use super::MemberService;
 use crate::control::peers::client;
-use crate::control::peers::wire::{Admitted, JoinAnswer, JoinAsk};
+use crate::control::peers::wire::{Admitted, JoinRequest, JoinResponse};
 use crate::control::service::WriteError;
 
 /// Allows for one write, one signature and one network hop.
-const HAND_ON_TIMEOUT: Duration = Duration::from_secs(5);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl MemberService {
     /// Admits the host, or forwards its request if this member cannot sign certificates. A request
     /// is forwarded at most once.
-    pub async fn join(&self, from: PeerIdentity, ask: JoinAsk) -> JoinAnswer {
+    pub async fn join(&self, from: PeerIdentity, request: JoinRequest) -> JoinResponse {
         // The joiner's daemon would refuse to start, leaving the cluster with a dead member.
-        if ask
+        if request
             .owned_by
             .as_ref()
             .is_some_and(|owner| *owner != self.identity.cluster)
         {
-            return JoinAnswer::OwnedByOther;
+            return JoinResponse::OwnedByOther;
         }
         if self.signer().is_some() {
-            return self.admit(ask).await;
+            return self.admit(request).await;
         }
         match from {
-            PeerIdentity::Anonymous => self.hand_on(ask).await,
+            PeerIdentity::Anonymous => self.forward_join(request).await,
             PeerIdentity::Member(_) => {
-                JoinAnswer::NoAuthority("this member does not have the CA key".to_owned())
+                JoinResponse::NoAuthority("this member does not have the CA key".to_owned())
             }
         }
     }
 
-    async fn admit(&self, ask: JoinAsk) -> JoinAnswer {
-        let host = host_of(&ask.joiner.peer);
+    async fn admit(&self, request: JoinRequest) -> JoinResponse {
+        let host = host_of(&request.joiner.peer);
         // A daemon that does not support the cluster version would stop at the first entry that it
         // cannot decode.
         let version = self.replica.state().head.version;
-        let supports = ask.supports.unwrap_or(version::Supported::FIRST);
+        let supports = request.supports.unwrap_or(version::Supported::FIRST);
         if !supports.includes(version) {
-            let members = vec![Unfit {
-                node: ask.joiner.node,
+            let members = vec![UnsupportedMember {
+                node: request.joiner.node,
                 supports: Some(supports),
             }];
             let refusal = Refusal::VersionUnsupported { version, members };
-            return JoinAnswer::NotAdmitted(WriteError::Refused(refusal));
+            return JoinResponse::NotAdmitted(WriteError::Refused(refusal));
         }
-        let call = self.replica.own(Command::JoinCluster(ask.joiner));
+        let call = self
+            .replica
+            .member_request(Command::JoinCluster(request.joiner));
         let joined = self.replica.submit(call).await;
         let (member, incarnation, cluster) = match joined.map(|written| written.reply) {
             Ok(Reply::Joined {
@@ -71,9 +73,9 @@ impl MemberService {
             Ok(other) => {
                 let detail = format!("unexpected reply to a join request: {other:?}");
                 let refusal = Refusal::Internal { detail };
-                return JoinAnswer::NotAdmitted(WriteError::Refused(refusal));
+                return JoinResponse::NotAdmitted(WriteError::Refused(refusal));
             }
-            Err(error) => return JoinAnswer::NotAdmitted(error),
+            Err(error) => return JoinResponse::NotAdmitted(error),
         };
         let group = store::Identity {
             cluster: cluster.clone(),
@@ -83,42 +85,48 @@ impl MemberService {
         // Once the join is committed, a CA rotation waits for this host too. Catch up with a
         // linearizable read, so that its certificate is from the CA that the other members present
         // now.
-        let is_known = self.replica.read().await.is_ok();
-        let Some(authority) = self.signer().filter(|_| is_known) else {
+        let is_current = self.replica.read().await.is_ok();
+        let Some(authority) = self.signer().filter(|_| is_current) else {
             let why = "this member cannot determine the current signing CA".to_owned();
-            return JoinAnswer::NoAuthority(why);
+            return JoinResponse::NoAuthority(why);
         };
         let now = self.wall_time();
-        match authority.issue(&ask.csr_pem, &group.group(), member.0, &[host], now) {
+        match authority.issue(
+            &request.csr_pem,
+            &group.certificate_cluster_name(),
+            member.0,
+            &[host],
+            now,
+        ) {
             Ok(certificate_pem) => {
                 tracing::info!(%member, "a new member joined the cluster");
-                JoinAnswer::Admitted(Admitted {
+                JoinResponse::Admitted(Admitted {
                     cluster,
                     incarnation,
                     member,
                     certificate_pem,
-                    authority_pem: self.held.keys().credentials.authority_pem,
+                    authority_pem: self.key_store.keys().credentials.authority_pem,
                 })
             }
-            Err(error) => JoinAnswer::NoAuthority(error.to_string()),
+            Err(error) => JoinResponse::NoAuthority(error.to_string()),
         }
     }
 
     /// Tries the other members in turn until one has the CA key.
-    async fn hand_on(&self, ask: JoinAsk) -> JoinAnswer {
+    async fn forward_join(&self, request: JoinRequest) -> JoinResponse {
         let me = self.replica.me();
         let others: Vec<_> = self.replica.consensus().nodes.into_keys().collect();
         let peers = self.replica.member().peer_client();
-        let mut last = "no other members are known".to_owned();
+        let mut last_error = "no other members are known".to_owned();
         for other in others.into_iter().map(MemberId).filter(|id| *id != me) {
-            match client::ask(&peers, other, JOIN, &ask, HAND_ON_TIMEOUT).await {
-                Ok(JoinAnswer::NoAuthority(reason)) => last = reason,
-                Ok(answer) => return answer,
-                Err(error) => last = error.to_string(),
+            match client::request(&peers, other, JOIN, &request, FORWARD_TIMEOUT).await {
+                Ok(JoinResponse::NoAuthority(reason)) => last_error = reason,
+                Ok(response) => return response,
+                Err(error) => last_error = error.to_string(),
             }
         }
-        JoinAnswer::NoAuthority(format!(
-            "failed to reach a member that has the CA key: {last}"
+        JoinResponse::NoAuthority(format!(
+            "failed to reach a member that has the CA key: {last_error}"
         ))
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::text::few;
+use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::plans::spec::{Kind, Release, Spec};
 use aegis_updates_core::state_machine::state::State;
@@ -18,24 +18,27 @@ use crate::control::peers::client;
 use crate::control::peers::wire::{self, HostCheck, HostCheckRequest};
 
 /// Kept short, because an operator is waiting for the preview.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl MemberService {
     /// Checks the release on the local host. Returns an empty result on timeout.
-    pub async fn look(&self, ask: HostCheckRequest) -> HostCheck {
+    pub async fn check_release(&self, request: HostCheckRequest) -> HostCheck {
         let origins = self.replica.origins();
-        timeout(LOOK_TIMEOUT, self.local_host.look(ask, origins))
-            .await
-            .unwrap_or_default()
+        timeout(
+            CHECK_TIMEOUT,
+            self.local_host.check_release(request, origins),
+        )
+        .await
+        .unwrap_or_default()
     }
 
     pub async fn data_cautions(&self) -> Vec<String> {
-        let cautions = timeout(LOOK_TIMEOUT, self.local_host.data_cautions()).await;
+        let cautions = timeout(CHECK_TIMEOUT, self.local_host.data_cautions()).await;
         cautions.unwrap_or_default()
     }
 
     /// Collects the limits of the data checks from the plan's hosts, and groups equal ones.
-    pub(super) async fn data_cautions_everywhere(&self, state: &State, spec: &Spec) -> Vec<String> {
+    pub(super) async fn collect_data_cautions(&self, state: &State, spec: &Spec) -> Vec<String> {
         if spec.kind() == Kind::Drain {
             return Vec::new();
         }
@@ -51,67 +54,69 @@ impl MemberService {
                 .as_ref()
                 .is_none_or(|names| names.contains(&node.name))
         });
-        let asked = nodes.map(async |node| {
+        let requests = nodes.map(async |node| {
             let cautions: Vec<String> = if node.member == self.replica.me() {
                 self.data_cautions().await
             } else {
-                client::ask(&peers, node.member, wire::DATA_CAUTIONS, &(), LOOK_TIMEOUT)
+                client::request(&peers, node.member, wire::DATA_CAUTIONS, &(), CHECK_TIMEOUT)
                     .await
                     .unwrap_or_default()
             };
             (node.name.as_str(), cautions)
         });
         let mut nodes_by_caution: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-        for (name, cautions) in join_all(asked).await {
+        for (name, cautions) in join_all(requests).await {
             for caution in cautions {
                 nodes_by_caution.entry(caution).or_default().push(name);
             }
         }
-        let line = |(caution, nodes): (String, Vec<&str>)| format!("on {}: {caution}", few(&nodes));
+        let line = |(caution, nodes): (String, Vec<&str>)| {
+            format!("on {}: {caution}", format_names(&nodes))
+        };
         nodes_by_caution.into_iter().map(line).collect()
     }
 
     /// Checks the release on every host. Hosts that do not respond are omitted.
-    pub(super) async fn look_everywhere(
+    pub(super) async fn check_release_on_all_hosts(
         &self,
         state: &State,
         release: &Release,
     ) -> BTreeMap<NodeName, HostCheck> {
-        let ask = HostCheckRequest {
+        let request = HostCheckRequest {
             url: release.url.clone(),
             sha256: release.sha256,
         };
-        let mut looks = JoinSet::new();
+        let mut tasks = JoinSet::new();
         let me = self.replica.me();
         let own = state.node_of_member(me).map(|node| node.name.clone());
         for node in state.nodes.values().filter(|node| node.member != me) {
             let peers = self.replica.member().peer_client();
             let (name, member) = (node.name.clone(), node.member);
-            let ask = ask.clone();
-            looks.spawn(async move {
-                let looked = ask_look(&peers, member, &ask).await;
-                (name, looked)
+            let request = request.clone();
+            tasks.spawn(async move {
+                let result = request_check(&peers, member, &request).await;
+                (name, result)
             });
         }
-        let mut seen = BTreeMap::new();
+        let mut checks = BTreeMap::new();
         if let Some(own) = own {
-            seen.insert(own, self.look(ask).await);
+            checks.insert(own, self.check_release(request).await);
         }
-        while let Some(looked) = looks.join_next().await {
-            if let Ok((name, Some(look))) = looked {
-                seen.insert(name, look);
+        while let Some(result) = tasks.join_next().await {
+            if let Ok((name, Some(check))) = result {
+                checks.insert(name, check);
             }
         }
-        seen
+        checks
     }
 }
 
-async fn ask_look(
+async fn request_check(
     peers: &aegis_updates_raft::network::PeerClient,
     member: MemberId,
-    ask: &HostCheckRequest,
+    request: &HostCheckRequest,
 ) -> Option<HostCheck> {
-    client::ask(peers, member, wire::LOOK, ask, LOOK_TIMEOUT)
+    client::request(peers, member, wire::HOST_CHECK, request, CHECK_TIMEOUT)
         .await
         .ok()
 }

@@ -27,25 +27,27 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::MemberService;
-use crate::control::evidence::{caught_up, counts};
-use crate::control::peers::wire::{self, Answer, Steer, SteerAnswer, SteerAsk};
+use crate::control::evidence::{caught_up, counts_for_quorum};
+use crate::control::peers::wire::{
+    self, LeaderResponse, MembershipOperation, MembershipRequest, MembershipResponse,
+};
 use crate::control::reconciler::HANDOFF_TIMEOUT;
-use crate::control::service::{Call, MembershipAct, Unavailable, WriteError};
+use crate::control::service::{MembershipAction, Unavailable, WriteError, WriteRequest};
 
 /// How long to wait for a new configuration to commit. This does not include a learner catching up.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Allows for one membership change and one leadership transfer.
-pub(super) const STEER_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a request waits for another change to finish.
-const TURN_TIMEOUT: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay after a failed key update, so that a cluster that has lost its CA key is not asked for
 /// it constantly.
-const KEYS_AGAIN: Duration = Duration::from_secs(5);
+const KEYS_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A membership operation that the leader performs automatically.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Chore {
+enum MembershipTask {
     /// Leaves a joint configuration, because the leader that entered it crashed, lost leadership or
     /// timed out. `leaves` is the member that loses its vote, and `retain` keeps it as a learner.
     Finish {
@@ -57,64 +59,72 @@ enum Chore {
         done: bool,
     },
     /// Adds a node that has joined to the Raft group.
-    Admit {
+    AddLearner {
         member: MemberId,
-        seat: Seat,
+        raft_node: Seat,
     },
     Promote {
         node: NodeName,
         member: MemberId,
     },
     /// Updates a member's address in the Raft configuration to match the cluster state.
-    Reseat {
+    UpdateAddress {
         member: MemberId,
-        seat: Seat,
+        raft_node: Seat,
     },
 }
 
 impl MemberService {
     /// Runs a transfer or membership change on the leader, forwarding it if necessary.
-    pub(super) async fn steer_anywhere(&self, ask: SteerAsk) -> Result<Reply, WriteError> {
-        self.ask_leader(
-            wire::STEER,
-            &ask,
-            || Box::pin(self.steer(&ask)),
-            STEER_TIMEOUT,
+    pub(super) async fn change_membership_via_leader(
+        &self,
+        request: MembershipRequest,
+    ) -> Result<Reply, WriteError> {
+        self.call_leader(
+            wire::MEMBERSHIP,
+            &request,
+            || Box::pin(self.handle_membership_request(&request)),
+            OPERATION_TIMEOUT,
         )
         .await?
     }
 
     /// Runs a transfer or membership change if this member is the leader.
-    pub async fn steer(&self, ask: &SteerAsk) -> SteerAnswer {
-        if !self.leads() {
-            return Answer::NotLeader;
+    pub async fn handle_membership_request(
+        &self,
+        request: &MembershipRequest,
+    ) -> MembershipResponse {
+        if !self.is_leader() {
+            return LeaderResponse::NotLeader;
         }
         let done = async {
-            match &ask.act {
-                Steer::Transfer { to } => self.transfer(to).await,
-                Steer::Change { node, act } => self.change(ask, node, *act).await,
+            match &request.act {
+                MembershipOperation::Transfer { to } => self.transfer(to).await,
+                MembershipOperation::Change { node, act: action } => {
+                    self.change(request, node, *action).await
+                }
             }
         };
         // If the quorum is lost, the next leader closes any change that was opened.
         tokio::select! {
-            answer = done => answer,
-            () = self.patience() => Answer::Known(Err(WriteError::OutcomeUnknown)),
+            response = done => response,
+            () = self.wait_for_quorum_loss() => LeaderResponse::Known(Err(WriteError::OutcomeUnknown)),
         }
     }
 
-    async fn transfer(&self, to: &NodeName) -> SteerAnswer {
+    async fn transfer(&self, to: &NodeName) -> MembershipResponse {
         let target = match self.replica.state().node(to) {
             Ok(node) => node.member,
-            Err(refusal) => return Answer::Known(Err(WriteError::Refused(refusal))),
+            Err(refusal) => return LeaderResponse::Known(Err(WriteError::Refused(refusal))),
         };
         if target == self.replica.me() {
-            return Answer::Known(Ok(Reply::Unchanged));
+            return LeaderResponse::Known(Ok(Reply::Unchanged));
         }
         let member = self.replica.member();
         let moved = member.transfer_leader(target.0, HANDOFF_TIMEOUT).await;
-        Answer::Known(match moved {
+        LeaderResponse::Known(match moved {
             Ok(_) => Ok(Reply::Done),
-            Err(TransferError::NotLeader) => return Answer::NotLeader,
+            Err(TransferError::NotLeader) => return LeaderResponse::NotLeader,
             Err(error @ (TransferError::BadTarget(_) | TransferError::TargetNotReady(_))) => {
                 Err(WriteError::Refused(Refusal::WouldLoseQuorum {
                     detail: error.to_string(),
@@ -127,27 +137,32 @@ impl MemberService {
         })
     }
 
-    async fn change(&self, ask: &SteerAsk, node: &NodeName, act: MembershipAct) -> SteerAnswer {
+    async fn change(
+        &self,
+        request: &MembershipRequest,
+        node: &NodeName,
+        action: MembershipAction,
+    ) -> MembershipResponse {
         let member = match self.replica.state().node(node) {
             Ok(node) => node.member,
-            Err(refusal) => return Answer::Known(Err(WriteError::Refused(refusal))),
+            Err(refusal) => return LeaderResponse::Known(Err(WriteError::Refused(refusal))),
         };
         // A leader cannot demote or remove itself. After the transfer, the caller retries on the
         // new leader.
-        if member == self.replica.me() && act != MembershipAct::Promote {
-            return if self.hand_over_to_any().await {
-                Answer::NotLeader
+        if member == self.replica.me() && action != MembershipAction::Promote {
+            return if self.transfer_to_any_voter().await {
+                LeaderResponse::NotLeader
             } else {
-                Answer::Known(Err(WriteError::Refused(Refusal::WouldLoseQuorum {
+                LeaderResponse::Known(Err(WriteError::Refused(Refusal::WouldLoseQuorum {
                     detail: "this member is the leader, and no other voter can take over"
                         .to_owned(),
                 })))
             };
         }
-        let change = match act {
-            MembershipAct::Promote => Change::Promote { node: node.clone() },
-            MembershipAct::Demote => Change::Demote { node: node.clone() },
-            MembershipAct::Remove => Change::Remove {
+        let change = match action {
+            MembershipAction::Promote => Change::Promote { node: node.clone() },
+            MembershipAction::Demote => Change::Demote { node: node.clone() },
+            MembershipAction::Remove => Change::Remove {
                 node: node.clone(),
                 // The leader overwrites this from its health samples when it proposes the command.
                 reachable: false,
@@ -155,22 +170,22 @@ impl MemberService {
         };
         // Automatic changes such as promotions finish quickly, so wait briefly instead of rejecting
         // the request.
-        let Ok(_one) = timeout(TURN_TIMEOUT, self.changing.lock()).await else {
-            return Answer::Known(Err(WriteError::Refused(Refusal::MembershipChanging)));
+        let Ok(_guard) = timeout(LOCK_TIMEOUT, self.membership_lock.lock()).await else {
+            return LeaderResponse::Known(Err(WriteError::Refused(Refusal::MembershipChanging)));
         };
         // If the state machine would reject the change, propose it anyway, so that its rejection
         // takes precedence over the quorum check.
         if open_membership::check(&self.replica.state(), &change).is_ok()
-            && let Err(refusal) = leaves_quorum(&self.replica.consensus(), act, member)
+            && let Err(refusal) = check_quorum_after(&self.replica.consensus(), action, member)
         {
-            return Answer::Known(Err(WriteError::Refused(refusal)));
+            return LeaderResponse::Known(Err(WriteError::Refused(refusal)));
         }
-        let by = (ask.actor.clone(), ask.reason.clone());
-        Answer::Known(self.announced(by, change, member, None).await)
+        let by = (request.actor.clone(), request.reason.clone());
+        LeaderResponse::Known(self.run_change(by, change, member, None).await)
     }
 
     /// Transfers leadership to the most up-to-date other voter, and returns whether that succeeded.
-    async fn hand_over_to_any(&self) -> bool {
+    async fn transfer_to_any_voter(&self) -> bool {
         let view = self.replica.consensus();
         let targets = view
             .replication
@@ -190,14 +205,14 @@ impl MemberService {
 
     /// Opens, performs and closes one membership change. `raft_node` describes the member for
     /// `Change::Add`.
-    async fn announced(
+    async fn run_change(
         &self,
         (actor, reason): (Principal, Option<String>),
         change: Change,
         member: MemberId,
-        seat: Option<Seat>,
+        raft_node: Option<Seat>,
     ) -> Result<Reply, WriteError> {
-        let open = Call {
+        let open = WriteRequest {
             actor,
             reason,
             request: None,
@@ -205,11 +220,11 @@ impl MemberService {
                 change: change.clone(),
             }),
         };
-        self.put(open).await?;
+        self.write_as_leader(open).await?;
         let raft = self.replica.member();
-        let done = match (&change, seat) {
-            (Change::Add { .. }, Some(seat)) => {
-                raft.add_learner(member.0, seat, CHANGE_TIMEOUT).await
+        let done = match (&change, raft_node) {
+            (Change::Add { .. }, Some(raft_node)) => {
+                raft.add_learner(member.0, raft_node, CHANGE_TIMEOUT).await
             }
             (Change::Promote { .. }, _) => raft.promote(member.0, CHANGE_TIMEOUT).await,
             (Change::Demote { .. }, _) => raft.demote(member.0, CHANGE_TIMEOUT).await,
@@ -229,8 +244,8 @@ impl MemberService {
         };
         let close = self
             .replica
-            .own(Command::CloseMembership(CloseMembership { done: ended }));
-        let reply = self.put(close).await?;
+            .member_request(Command::CloseMembership(CloseMembership { done: ended }));
+        let reply = self.write_as_leader(close).await?;
         match done {
             Ok(()) => Ok(reply),
             Err(MembershipError::InProgress) => {
@@ -249,11 +264,14 @@ impl MemberService {
     /// instead, and the next leader completes the change.
     async fn finish(&self, retain: bool, leaves: Option<MemberId>) -> Result<Reply, WriteError> {
         if leaves == Some(self.replica.me()) {
-            self.hand_over_to_any().await;
+            self.transfer_to_any_voter().await;
             return Err(Unavailable::NoLeader.into());
         }
         let member = self.replica.member();
-        match member.finish(retain, CHANGE_TIMEOUT).await {
+        match member
+            .finish_membership_change(retain, CHANGE_TIMEOUT)
+            .await
+        {
             Ok(()) => Ok(Reply::Done),
             Err(error) => {
                 tracing::warn!(%error, "failed to complete an interrupted membership change");
@@ -263,14 +281,14 @@ impl MemberService {
     }
 
     /// Writes on this member as the leader, without forwarding or retrying.
-    pub(super) async fn put(&self, call: Call) -> Result<Reply, WriteError> {
+    pub(super) async fn write_as_leader(&self, call: WriteRequest) -> Result<Reply, WriteError> {
         let deadline = Instant::now() + self.replica.timeouts().write;
-        let written = self.replica.write_here(&call, deadline).await?;
+        let written = self.replica.write_local(&call, deadline).await?;
         Ok(written.reply)
     }
 
     /// Proposes this host's configured addresses if they differ from those in the cluster state.
-    async fn tell_addresses(&self) {
+    async fn announce_addresses(&self) {
         let Some(now) = self.local_host.addresses() else {
             return;
         };
@@ -283,10 +301,10 @@ impl MemberService {
         if moved.is_none() {
             return;
         }
-        let told = self
+        let submitted = self
             .replica
-            .submit(self.replica.own(Command::MoveNode(now)));
-        match told.await {
+            .submit(self.replica.member_request(Command::UpdateAddresses(now)));
+        match submitted.await {
             Ok(_) => tracing::info!("announced this host's new addresses to the cluster"),
             Err(error) => {
                 tracing::warn!(%error, "failed to announce this host's new addresses; retrying")
@@ -295,11 +313,11 @@ impl MemberService {
     }
 
     /// On the leader, performs the next automatic membership operation, if there is one.
-    async fn tidy(&self) {
-        if !self.leads() {
+    async fn reconcile_membership(&self) {
+        if !self.is_leader() {
             return;
         }
-        let Ok(_one) = self.changing.try_lock() else {
+        let Ok(_guard) = self.membership_lock.try_lock() else {
             return;
         };
         let consensus = self.replica.consensus();
@@ -310,24 +328,25 @@ impl MemberService {
             member: self.replica.me(),
         };
         let done = match chore.clone() {
-            Chore::Finish { retain, leaves } => self.finish(retain, leaves).await,
-            Chore::Close { done } => {
+            MembershipTask::Finish { retain, leaves } => self.finish(retain, leaves).await,
+            MembershipTask::Close { done } => {
                 let close = self
                     .replica
-                    .own(Command::CloseMembership(CloseMembership { done }));
-                self.put(close).await
+                    .member_request(Command::CloseMembership(CloseMembership { done }));
+                self.write_as_leader(close).await
             }
-            Chore::Admit { member, seat } => {
+            MembershipTask::AddLearner { member, raft_node } => {
                 let change = Change::Add { member };
-                self.announced((me, None), change, member, Some(seat)).await
+                self.run_change((me, None), change, member, Some(raft_node))
+                    .await
             }
-            Chore::Promote { node, member } => {
+            MembershipTask::Promote { node, member } => {
                 let change = Change::Promote { node };
-                self.announced((me, None), change, member, None).await
+                self.run_change((me, None), change, member, None).await
             }
-            Chore::Reseat { member, seat } => {
+            MembershipTask::UpdateAddress { member, raft_node } => {
                 let raft = self.replica.member();
-                let moved = raft.set_node(member.0, seat, CHANGE_TIMEOUT).await;
+                let moved = raft.set_node(member.0, raft_node, CHANGE_TIMEOUT).await;
                 moved.map(|()| Reply::Done).map_err(|error| {
                     tracing::warn!(%member, %error, "failed to apply a member's new address; retrying");
                     WriteError::OutcomeUnknown
@@ -345,28 +364,33 @@ impl MemberService {
 
 /// Maintains the membership until `stop` changes. The leader performs the automatic changes, and
 /// every member keeps its addresses and certificates up to date.
-pub async fn keep(member_service: Arc<MemberService>, mut stop: watch::Receiver<bool>) {
-    let mut in_vain: Option<(Instant, String)> = None;
+pub async fn maintain_membership(
+    member_service: Arc<MemberService>,
+    mut stop: watch::Receiver<bool>,
+) {
+    let mut last_failure: Option<(Instant, String)> = None;
     loop {
-        member_service.tidy().await;
-        member_service.tell_addresses().await;
-        let is_resting = |(at, _): &(Instant, String)| at.elapsed() <= KEYS_AGAIN;
-        if !in_vain.as_ref().is_some_and(is_resting) {
-            let why = member_service.follow_ca().await.err();
+        member_service.reconcile_membership().await;
+        member_service.announce_addresses().await;
+        let is_backing_off = |(at, _): &(Instant, String)| at.elapsed() <= KEYS_RETRY_DELAY;
+        if !last_failure.as_ref().is_some_and(is_backing_off) {
+            let why = member_service.reconcile_keys().await.err();
             if let Some(why) = &why
-                && in_vain.as_ref().is_none_or(|(_, said)| said != why)
+                && last_failure
+                    .as_ref()
+                    .is_none_or(|(_, logged)| logged != why)
             {
                 tracing::warn!(
                     why,
                     "failed to update this host's certificates and keys; retrying"
                 );
             }
-            in_vain = why.map(|why| (Instant::now(), why));
+            last_failure = why.map(|why| (Instant::now(), why));
         }
         tokio::select! {
             _ = stop.changed() => return,
             // Poll, because a learner's replication progress produces no event.
-            () = sleep(LOOK_EVERY) => {}
+            () = sleep(POLL_INTERVAL) => {}
         }
     }
 }
@@ -375,64 +399,74 @@ pub async fn keep(member_service: Arc<MemberService>, mut stop: watch::Receiver<
 ///
 /// A Raft configuration takes effect before it is committed, so such a change could not even be
 /// undone. The check passes if the group already lacks a quorum.
-fn leaves_quorum(
+fn check_quorum_after(
     consensus: &ConsensusView,
-    act: MembershipAct,
+    action: MembershipAction,
     member: MemberId,
 ) -> Result<(), Refusal> {
     let mut voters = consensus.voters.clone();
-    let counted =
-        |voters: &BTreeSet<u64>| voters.iter().filter(|id| counts(consensus, **id)).count();
-    let had = counted(&voters) >= majority(voters.len());
-    match act {
-        MembershipAct::Promote => voters.insert(member.0),
-        MembershipAct::Demote | MembershipAct::Remove => voters.remove(&member.0),
+    let counted = |voters: &BTreeSet<u64>| {
+        voters
+            .iter()
+            .filter(|id| counts_for_quorum(consensus, **id))
+            .count()
     };
-    let (has, wants) = (counted(&voters), majority(voters.len()));
-    if has >= wants || !had {
+    let had_quorum = counted(&voters) >= majority(voters.len());
+    match action {
+        MembershipAction::Promote => voters.insert(member.0),
+        MembershipAction::Demote | MembershipAction::Remove => voters.remove(&member.0),
+    };
+    let (reachable_voters, needed) = (counted(&voters), majority(voters.len()));
+    if reachable_voters >= needed || !had_quorum {
         return Ok(());
     }
     let of = voters.len();
     Err(Refusal::WouldLoseQuorum {
-        detail: format!("only {has} of {of} voters would be reachable, and a quorum needs {wants}"),
+        detail: format!(
+            "only {reachable_voters} of {of} voters would be reachable, and a quorum needs {needed}"
+        ),
     })
 }
 
 /// Returns the automatic operation to perform next. Unfinished changes come first.
-fn chore(state: &State, consensus: &ConsensusView) -> Option<Chore> {
+fn chore(state: &State, consensus: &ConsensusView) -> Option<MembershipTask> {
     if consensus.membership_changing {
-        return state.head.membership.joint.then(|| half_done(state));
+        return state
+            .head
+            .membership
+            .joint
+            .then(|| finish_joint_change(state));
     }
     if let Some(change) = &state.head.membership.opened {
-        let done = came_to_pass(state, consensus, change);
-        return Some(Chore::Close { done });
+        let done = took_effect(state, consensus, change);
+        return Some(MembershipTask::Close { done });
     }
     let outside = state
         .nodes
         .values()
         .find(|node| !consensus.nodes.contains_key(&node.member.0));
     if let Some(node) = outside {
-        return Some(Chore::Admit {
+        return Some(MembershipTask::AddLearner {
             member: node.member,
-            seat: seat_of(node),
+            raft_node: raft_node_of(node),
         });
     }
-    reseating(state, consensus).or_else(|| promotion(state, consensus))
+    address_update(state, consensus).or_else(|| promotion(state, consensus))
 }
 
-fn reseating(state: &State, consensus: &ConsensusView) -> Option<Chore> {
+fn address_update(state: &State, consensus: &ConsensusView) -> Option<MembershipTask> {
     let mut nodes = state.nodes.values();
     let moved = nodes.find(|node| {
-        let seat = consensus.nodes.get(&node.member.0);
-        seat.is_some_and(|seat| seat.peer_addr != node.peer)
+        let raft_node = consensus.nodes.get(&node.member.0);
+        raft_node.is_some_and(|raft_node| raft_node.peer_addr != node.peer)
     })?;
-    Some(Chore::Reseat {
+    Some(MembershipTask::UpdateAddress {
         member: moved.member,
-        seat: seat_of(moved),
+        raft_node: raft_node_of(moved),
     })
 }
 
-fn seat_of(node: &Node) -> Seat {
+fn raft_node_of(node: &Node) -> Seat {
     Seat {
         name: node.name.to_string(),
         peer_addr: node.peer.clone(),
@@ -440,7 +474,7 @@ fn seat_of(node: &Node) -> Seat {
     }
 }
 
-fn half_done(state: &State) -> Chore {
+fn finish_joint_change(state: &State) -> MembershipTask {
     let change = state.head.membership.opened.as_ref();
     let leaves = change.and_then(|change| match change {
         Change::Demote { node } | Change::Remove { node, .. } => {
@@ -448,13 +482,13 @@ fn half_done(state: &State) -> Chore {
         }
         Change::Promote { .. } | Change::Add { .. } => None,
     });
-    Chore::Finish {
+    MembershipTask::Finish {
         retain: !matches!(change, Some(Change::Remove { .. })),
         leaves,
     }
 }
 
-fn came_to_pass(state: &State, consensus: &ConsensusView, change: &Change) -> bool {
+fn took_effect(state: &State, consensus: &ConsensusView, change: &Change) -> bool {
     let member = |node: &NodeName| state.nodes.get(node).map(|node| node.member.0);
     match change {
         Change::Add { member } => consensus.nodes.contains_key(&member.0),
@@ -468,7 +502,7 @@ fn came_to_pass(state: &State, consensus: &ConsensusView, change: &Change) -> bo
 
 /// Picks a caught-up learner to promote, if there are enough to reach a larger odd number of
 /// voters.
-fn promotion(state: &State, consensus: &ConsensusView) -> Option<Chore> {
+fn promotion(state: &State, consensus: &ConsensusView) -> Option<MembershipTask> {
     let ready = |node: &&Node| {
         consensus.learners.contains(&node.member.0)
             && !state.head.membership.demoted.contains(&node.member)
@@ -481,11 +515,11 @@ fn promotion(state: &State, consensus: &ConsensusView) -> Option<Chore> {
     let settings = state.head.cluster.as_ref().map(|known| &known.settings);
     let limit = settings.map_or(VOTERS_MAX, |settings| settings.voters_max);
     let voters = consensus.voters.len();
-    if voters >= odd_below(limit.min(voters + learners.len())) {
+    if voters >= round_down_to_odd(limit.min(voters + learners.len())) {
         return None;
     }
     let first = learners.into_iter().min_by_key(|node| node.member)?;
-    Some(Chore::Promote {
+    Some(MembershipTask::Promote {
         node: first.name.clone(),
         member: first.member,
     })
@@ -493,7 +527,7 @@ fn promotion(state: &State, consensus: &ConsensusView) -> Option<Chore> {
 
 /// Returns the largest odd number up to `count`, or 0. An even number of voters adds a member that
 /// can fail without tolerating more failures.
-const fn odd_below(count: usize) -> usize {
+const fn round_down_to_odd(count: usize) -> usize {
     if count.is_multiple_of(2) {
         count.saturating_sub(1)
     } else {
@@ -503,10 +537,13 @@ const fn odd_below(count: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::odd_below;
+    use super::round_down_to_odd;
 
     #[test]
-    fn two_members_are_one_voter_and_four_are_three() {
-        assert_eq!([0, 1, 2, 3, 4, 5, 6].map(odd_below), [0, 1, 1, 3, 3, 5, 5]);
+    fn voter_count_rounds_down_to_odd() {
+        assert_eq!(
+            [0, 1, 2, 3, 4, 5, 6].map(round_down_to_odd),
+            [0, 1, 1, 3, 3, 5, 5]
+        );
     }
 }

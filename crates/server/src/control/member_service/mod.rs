@@ -26,11 +26,11 @@ use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::snapshots::Signed;
-use aegis_updates_core::state_machine::commands::MoveNode;
+use aegis_updates_core::state_machine::commands::UpdateAddresses;
 use aegis_updates_host::binary::fetch::shared::Piece;
 use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_host::trust;
-use aegis_updates_host::trust::Read;
+use aegis_updates_host::trust::VerifiedRepository;
 use aegis_updates_raft::pki;
 use aegis_updates_raft::view::Role;
 use futures_util::future::BoxFuture;
@@ -38,23 +38,27 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-use self::authority::Held;
+use self::authority::KeyStore;
 pub use self::authority::Keys;
-pub use self::membership::keep;
-use super::peers::client::{self, Unanswered};
-use super::peers::wire::{Answer, HostCheck, HostCheckRequest};
+pub use self::membership::maintain_membership;
+use super::peers::client::{self, PeerCallError};
+use super::peers::wire::{HostCheck, HostCheckRequest, LeaderResponse};
 use super::replica::Replica;
 use super::service::{Unavailable, WriteError};
 
 /// The delay before retrying a request that no leader accepted.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The operations that a member needs from its host, such as downloads and file access. The daemon
 /// provides the implementation.
 pub trait LocalHost: Send + Sync + 'static {
     /// Checks whether this host can fetch and install a release, and reports its free disk space.
     /// `origins` is the cluster's allowlist of download URLs.
-    fn look(&self, ask: HostCheckRequest, origins: Vec<String>) -> BoxFuture<'_, HostCheck>;
+    fn check_release(
+        &self,
+        request: HostCheckRequest,
+        origins: Vec<String>,
+    ) -> BoxFuture<'_, HostCheck>;
 
     /// Describes the limits of the data checks on this host.
     fn data_cautions(&self) -> BoxFuture<'_, Vec<String>> {
@@ -73,7 +77,7 @@ pub trait LocalHost: Send + Sync + 'static {
     }
 
     /// See `Service::binary_digest_in_archive`.
-    fn program_in(
+    fn binary_digest_in_archive(
         &self,
         _url: String,
         _archive: Digest,
@@ -85,7 +89,7 @@ pub trait LocalHost: Send + Sync + 'static {
     }
 
     /// Stores an upload if it matches the digest, and returns the digest of its binary.
-    fn keep_artifact(
+    fn store_artifact(
         &self,
         _sha256: Digest,
         _upload: Upload,
@@ -100,14 +104,14 @@ pub trait LocalHost: Send + Sync + 'static {
         _repository: Repository,
         _origins: Option<Vec<String>>,
         _wall_ms: u64,
-    ) -> BoxFuture<'_, Result<Read, trust::Error>> {
-        Box::pin(ready(Err(trust::Error::Unread(
+    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
+        Box::pin(ready(Err(trust::Error::Unreadable(
             "this host does not support downloads".to_owned(),
         ))))
     }
 
     /// Returns a chunk of a release that this host stores, starting at `offset`.
-    fn piece(&self, _sha256: Digest, _offset: u64) -> BoxFuture<'_, Option<Piece>> {
+    fn read_chunk(&self, _sha256: Digest, _offset: u64) -> BoxFuture<'_, Option<Piece>> {
         Box::pin(ready(None))
     }
 
@@ -120,12 +124,12 @@ pub trait LocalHost: Send + Sync + 'static {
     fn database_ready(&self) -> bool;
 
     /// Returns this host's configured addresses, or `None` to keep those in the cluster state.
-    fn addresses(&self) -> Option<MoveNode> {
+    fn addresses(&self) -> Option<UpdateAddresses> {
         None
     }
 
     /// Durably writes the keys to files that only the daemon's user can read. Blocking.
-    fn keep(&self, _keys: &Keys) -> Result<(), pki::Error> {
+    fn save_keys(&self, _keys: &Keys) -> Result<(), pki::Error> {
         Ok(())
     }
 }
@@ -134,14 +138,14 @@ pub trait LocalHost: Send + Sync + 'static {
 pub struct MemberService {
     replica: Replica,
     identity: Identity,
-    held: Held,
+    key_store: KeyStore,
     local_host: Arc<dyn LocalHost>,
     /// The local host's latest health sample, and when it was taken.
-    said: Mutex<Option<(Instant, Sample)>>,
+    last_sample: Mutex<Option<(Instant, Sample)>>,
     /// Serializes the membership changes that this member makes.
-    changing: tokio::sync::Mutex<()>,
+    membership_lock: tokio::sync::Mutex<()>,
     /// Serializes changes to this host's certificates and keys.
-    renewing: tokio::sync::Mutex<()>,
+    keys_lock: tokio::sync::Mutex<()>,
 }
 
 impl MemberService {
@@ -154,11 +158,11 @@ impl MemberService {
         Self {
             replica,
             identity,
-            held: Held::new(keys),
+            key_store: KeyStore::new(keys),
             local_host,
-            said: Mutex::new(None),
-            changing: tokio::sync::Mutex::new(()),
-            renewing: tokio::sync::Mutex::new(()),
+            last_sample: Mutex::new(None),
+            membership_lock: tokio::sync::Mutex::new(()),
+            keys_lock: tokio::sync::Mutex::new(()),
         }
     }
 
@@ -166,13 +170,13 @@ impl MemberService {
         &self.replica
     }
 
-    pub async fn piece(&self, sha256: Digest, offset: u64) -> Option<Piece> {
-        self.local_host.piece(sha256, offset).await
+    pub async fn read_chunk(&self, sha256: Digest, offset: u64) -> Option<Piece> {
+        self.local_host.read_chunk(sha256, offset).await
     }
 
     /// Signs `statement` with this member's private key.
     pub fn sign(&self, statement: &str) -> Option<Signed> {
-        let signed = self.held.keys().credentials.sign(statement.as_bytes());
+        let signed = self.key_store.keys().credentials.sign(statement.as_bytes());
         let signed = signed
             .inspect_err(|error| tracing::error!(%error, "failed to sign with the member key"));
         signed.ok().map(|(key, signature)| Signed {
@@ -181,18 +185,18 @@ impl MemberService {
         })
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.replica.opened_term().is_some()
     }
 
     /// Completes once this member has seen no quorum for a full write timeout. Long operations race
     /// against it, so that they fail promptly without a quorum, however long their own timeout is.
-    async fn patience(&self) {
+    async fn wait_for_quorum_loss(&self) {
         let limit = self.replica.timeouts().write;
-        let mut left = limit;
-        while !left.is_zero() {
-            sleep(left).await;
-            left = limit.saturating_sub(self.quorum_age());
+        let mut remaining = limit;
+        while !remaining.is_zero() {
+            sleep(remaining).await;
+            remaining = limit.saturating_sub(self.quorum_age());
         }
     }
 
@@ -211,51 +215,51 @@ impl MemberService {
     ///
     /// Retries only while it is certain that no leader acted on the request. Gives up after
     /// `within`, or earlier if the quorum is lost.
-    async fn ask_leader<'a, A, T, F>(
+    async fn call_leader<'a, A, T, F>(
         &'a self,
         path: &'static str,
-        ask: &'a A,
+        request: &'a A,
         here: F,
         within: Duration,
     ) -> Result<T, WriteError>
     where
         A: Serialize + Sync,
         T: DeserializeOwned + Send,
-        F: Fn() -> BoxFuture<'a, Answer<T>> + Send,
+        F: Fn() -> BoxFuture<'a, LeaderResponse<T>> + Send,
     {
         let deadline = Instant::now() + within;
-        let mut patience = pin!(self.patience());
+        let mut quorum_lost = pin!(self.wait_for_quorum_loss());
         loop {
             let view = self.replica.consensus();
             if !view.running {
                 return Err(Unavailable::ShuttingDown.into());
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            let asked = async {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let call = async {
                 match view.leader {
                     Some(leader) if leader == view.id => Ok(here().await),
                     Some(leader) => {
                         let peers = self.replica.member().peer_client();
-                        client::ask(&peers, MemberId(leader), path, ask, left).await
+                        client::request(&peers, MemberId(leader), path, request, remaining).await
                     }
-                    None => Ok(Answer::NotLeader),
+                    None => Ok(LeaderResponse::NotLeader),
                 }
             };
-            let answered = tokio::select! {
-                answered = asked => answered,
-                () = &mut patience => return Err(WriteError::OutcomeUnknown),
+            let response = tokio::select! {
+                response = call => response,
+                () = &mut quorum_lost => return Err(WriteError::OutcomeUnknown),
             };
-            match answered {
-                Ok(Answer::Known(known)) => return Ok(known),
-                Err(Unanswered::Lost(_)) => return Err(WriteError::OutcomeUnknown),
-                Ok(Answer::NotLeader) | Err(Unanswered::NotTaken(_)) => {}
+            match response {
+                Ok(LeaderResponse::Known(value)) => return Ok(value),
+                Err(PeerCallError::OutcomeUnknown(_)) => return Err(WriteError::OutcomeUnknown),
+                Ok(LeaderResponse::NotLeader) | Err(PeerCallError::NotProcessed(_)) => {}
             }
-            if Instant::now() + AGAIN >= deadline {
+            if Instant::now() + RETRY_DELAY >= deadline {
                 return Err(Unavailable::NoLeader.into());
             }
             tokio::select! {
-                () = sleep(AGAIN) => {}
-                () = &mut patience => return Err(Unavailable::NoLeader.into()),
+                () = sleep(RETRY_DELAY) => {}
+                () = &mut quorum_lost => return Err(Unavailable::NoLeader.into()),
             }
         }
     }

@@ -21,21 +21,23 @@ use tokio::time::{Instant, sleep};
 use super::MemberService;
 use crate::control::clock;
 use crate::control::peers::client;
-use crate::control::peers::wire::{self, PermitAnswer, PermitRequest, SampleAnswer, SampleAsk};
+use crate::control::peers::wire::{
+    self, PermitRequest, PermitResponse, SampleRequest, SampleResponse,
+};
 use crate::control::replica::millis;
-use crate::control::service::{Call, Unavailable, WriteError};
+use crate::control::service::{Unavailable, WriteError, WriteRequest};
 
 /// Samples are sent every second, so a slower one would already be superseded.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Long enough for every host to send another sample, and shorter than the timeout of the permit
 /// request.
-const NEXT_SAMPLES: Duration = Duration::from_millis(1_300);
-const LAP: Duration = Duration::from_millis(20);
+const CACHE_BARRIER_TIMEOUT: Duration = Duration::from_millis(1_300);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl MemberService {
     /// Handles a permit request from the member `from`. The leader runs the safety checks against
     /// its current samples, and then commits the permit.
-    pub async fn permit(&self, from: MemberId, ask: PermitRequest) -> PermitAnswer {
+    pub async fn handle_permit(&self, from: MemberId, ask: PermitRequest) -> PermitResponse {
         let term = self.replica.opened_term().ok_or(Unavailable::NoLeader)?;
         let PermitRequest { node, permit } = ask;
         if permit.kind == PermitKind::Restart {
@@ -48,16 +50,17 @@ impl MemberService {
             .replica
             .evidence()
             .view(&state, &self.replica.consensus());
-        decision::permit::may(&state, &view, &node, &permit).map_err(WriteError::Refused)?;
+        decision::permit::check_permit(&state, &view, &node, &permit)
+            .map_err(WriteError::Refused)?;
         drop(state);
-        let call = Call {
+        let call = WriteRequest {
             actor: Principal::Member { member: from },
             reason: None,
             request: None,
             command: Command::AcceptPermit(AcceptPermit { node, permit }),
         };
         let deadline = Instant::now() + self.replica.timeouts().write;
-        let proposed = self.replica.propose_in(term, call, deadline).await;
+        let proposed = self.replica.propose_in_term(term, call, deadline).await;
         proposed.map(drop)
     }
 
@@ -67,31 +70,33 @@ impl MemberService {
     /// Invalidations that arrive during the wait are ignored. Otherwise the wait would never end on
     /// a busy cluster.
     async fn cache_barrier(&self, node: &NodeName) -> Result<(), Refusal> {
-        let owed = self.replica.state().head.invalidated;
-        let end = Instant::now() + NEXT_SAMPLES;
+        let required_index = self.replica.state().head.invalidated;
+        let end = Instant::now() + CACHE_BARRIER_TIMEOUT;
         loop {
             let state = self.replica.state();
             let view = self
                 .replica
                 .evidence()
                 .view(&state, &self.replica.consensus());
-            match decision::permit::cache_barrier(&state, &view, node, owed) {
-                Err(_) if Instant::now() < end => sleep(LAP).await,
-                judged => return judged,
+            match decision::permit::cache_barrier(&state, &view, node, required_index) {
+                Err(_) if Instant::now() < end => sleep(POLL_INTERVAL).await,
+                result => return result,
             }
         }
     }
 
     /// Sends this host's permit request to the leader once. The host agent is responsible for
     /// retrying.
-    pub async fn ask_permit(&self, ask: PermitRequest) -> PermitAnswer {
+    pub async fn request_permit(&self, request: PermitRequest) -> PermitResponse {
         let view = self.replica.consensus();
         match view.leader {
-            Some(leader) if leader == view.id => self.permit(self.replica.me(), ask).await,
+            Some(leader) if leader == view.id => {
+                self.handle_permit(self.replica.me(), request).await
+            }
             Some(leader) => {
                 let peers = self.replica.member().peer_client();
                 let within = self.replica.timeouts().write;
-                client::ask(&peers, MemberId(leader), wire::PERMIT, &ask, within).await?
+                client::request(&peers, MemberId(leader), wire::PERMIT, &request, within).await?
             }
             None => Err(Unavailable::NoLeader.into()),
         }
@@ -99,21 +104,26 @@ impl MemberService {
 
     /// Records a health sample if this member is the leader and the sample is for the sender's own
     /// node.
-    pub fn sample(&self, from: MemberId, ask: SampleAsk) -> SampleAnswer {
+    pub fn handle_sample(&self, from: MemberId, request: SampleRequest) -> SampleResponse {
         let view = self.replica.consensus();
         let leads = view.leader == Some(view.id);
         let state = self.replica.state();
-        let speaks = state
+        let is_own_node = state
             .nodes
-            .get(&ask.node)
+            .get(&request.node)
             .is_some_and(|node| node.member == from);
-        if leads && speaks {
+        if leads && is_own_node {
             let evidence = self.replica.evidence();
-            evidence.clock(view.term, from, ask.wall_ms);
-            evidence.take(view.term, ask.node.clone(), ask.sample, ask.supports);
-            evidence.followed(view.term, &ask.node, ask.applied, ask.replaced);
+            evidence.record_clock(view.term, from, request.wall_ms);
+            evidence.record_sample(
+                view.term,
+                request.node.clone(),
+                request.sample,
+                request.supports,
+            );
+            evidence.record_progress(view.term, &request.node, request.applied, request.replaced);
         }
-        SampleAnswer {
+        SampleResponse {
             leads,
             quorum_ack_age_ms: view.quorum_ack_age.map(millis),
         }
@@ -122,31 +132,34 @@ impl MemberService {
     /// Sends this host's health sample to the leader. The response shows whether the cluster can
     /// still commit.
     pub async fn send_sample(&self, node: NodeName, sample: Sample) {
-        let said = Some((Instant::now(), sample.clone()));
-        *self.said.lock().unwrap_or_else(PoisonError::into_inner) = said;
+        let latest = Some((Instant::now(), sample.clone()));
+        *self
+            .last_sample
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = latest;
         // An outdated member never receives its host's intent. If it appeared reachable, the node
         // could be granted a slot of the disruption budget and never free it.
         if self.replica.is_outdated() {
             return;
         }
         let view = self.replica.consensus();
-        let ask = SampleAsk {
+        let request = SampleRequest {
             node,
             sample,
             supports: Some(version::Supported::OURS),
             wall_ms: Some(clock::wall_ms(&self.replica.clock().now())),
-            replaced: self.replaced(),
+            replaced: self.completed_rotation_step(),
             applied: Some(self.replica.state().head.applied),
         };
         let sent = Instant::now();
-        let answer = match view.leader {
+        let response = match view.leader {
             None => return,
-            Some(leader) if leader == view.id => self.sample(self.replica.me(), ask),
+            Some(leader) if leader == view.id => self.handle_sample(self.replica.me(), request),
             Some(leader) => {
                 let peers = self.replica.member().peer_client();
                 let to = MemberId(leader);
-                match client::ask(&peers, to, wire::SAMPLE, &ask, SAMPLE_TIMEOUT).await {
-                    Ok(answer) => answer,
+                match client::request(&peers, to, wire::SAMPLE, &request, SAMPLE_TIMEOUT).await {
+                    Ok(response) => response,
                     Err(error) => {
                         tracing::debug!(%to, %error, "failed to send a health sample to the leader");
                         return;
@@ -154,19 +167,19 @@ impl MemberService {
                 }
             }
         };
-        let SampleAnswer {
+        let SampleResponse {
             leads,
             quorum_ack_age_ms,
-        } = answer;
+        } = response;
         if leads && quorum_ack_age_ms.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX.0) {
-            self.replica.note_contact(sent);
+            self.replica.record_contact(sent);
         }
     }
 
     /// Commits a report from this host. Reports have sequence numbers, so one can safely be resent
     /// after an unknown outcome.
     pub async fn observe(&self, observation: Observation) -> Result<(), WriteError> {
-        let call = self.replica.own(Command::Observe(observation));
+        let call = self.replica.member_request(Command::Observe(observation));
         self.replica.submit(call).await.map(drop)
     }
 }

@@ -12,63 +12,63 @@ use aegis_updates_api::member::{Preview, PreviewNode};
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::base::text::few;
+use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::decision::{attention, gates, handoff, order};
 use aegis_updates_core::fleet::node::Node;
-use aegis_updates_core::fleet::view::{ClusterView, Heard, Host};
+use aegis_updates_core::fleet::view::{ClusterView, Host, Liveness};
 use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::plans::strategy::{Order, Strategy};
 use aegis_updates_core::state_machine::apply::apply;
 use aegis_updates_core::state_machine::commands::{Command, ExecutePlan};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::request::check_request;
-use aegis_updates_core::state_machine::starting::apart;
+use aegis_updates_core::state_machine::starting::check_no_conflict;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::{Position, Submission};
 use aegis_updates_core::state_machine::{approvals, no_return, preconditions, preference};
 use tokio::time::sleep;
 
 use super::MemberService;
-use crate::control::peers::wire::{Answer, PreviewAnswer, PreviewAsk};
+use crate::control::peers::wire::{LeaderResponse, PreviewRequest, PreviewResponse};
 
 /// How often to check whether every host has sent a health sample.
-const LAP: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl MemberService {
     /// Computes the preview if this member is the leader.
-    pub async fn previewed(&self, ask: &PreviewAsk) -> PreviewAnswer {
-        if !self.leads() {
-            return Answer::NotLeader;
+    pub async fn handle_preview(&self, request: &PreviewRequest) -> PreviewResponse {
+        if !self.is_leader() {
+            return LeaderResponse::NotLeader;
         }
-        let (state, view) = self.heard().await;
-        let mut preview = foreseen(&state, &view, &ask.spec);
-        let looks = async {
-            match &ask.spec.release {
-                Some(release) => self.look_everywhere(&state, release).await,
+        let (state, view) = self.wait_for_samples().await;
+        let mut preview = predict(&state, &view, &request.spec);
+        let checks = async {
+            match &request.spec.release {
+                Some(release) => self.check_release_on_all_hosts(&state, release).await,
                 None => BTreeMap::new(),
             }
         };
-        let (mut looks, data) =
-            tokio::join!(looks, self.data_cautions_everywhere(&state, &ask.spec));
+        let (mut checks, data) =
+            tokio::join!(checks, self.collect_data_cautions(&state, &request.spec));
         preview.cautions.extend(data);
-        let lies_bytes = looks.values().find_map(|look| look.has_bytes);
-        let mut wrong: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (name, look) in &looks {
-            for what in &look.wrong {
-                wrong.entry(what).or_default().push(name.as_str());
+        let stored_bytes = checks.values().find_map(|check| check.has_bytes);
+        let mut problems: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (name, check) in &checks {
+            for what in &check.wrong {
+                problems.entry(what).or_default().push(name.as_str());
             }
         }
         preview.cautions.extend(
-            wrong
+            problems
                 .iter()
-                .map(|(what, nodes)| format!("on {}: {what}", few(nodes))),
+                .map(|(what, nodes)| format!("on {}: {what}", format_names(nodes))),
         );
         for node in preview.waves.iter_mut().flatten() {
-            if let Some(look) = looks.remove(&node.node) {
-                look.put_into(lies_bytes, node);
+            if let Some(check) = checks.remove(&node.node) {
+                check.apply_to(stored_bytes, node);
             }
         }
-        Answer::Known(preview)
+        LeaderResponse::Known(preview)
     }
 
     /// Returns the state and the leader's view, after waiting briefly for hosts that have not yet
@@ -76,47 +76,50 @@ impl MemberService {
     ///
     /// A new leader receives samples from all hosts within a second or two. Without the wait, it
     /// would report a healthy cluster as blocked.
-    async fn heard(&self) -> (Arc<State>, Arc<ClusterView>) {
+    async fn wait_for_samples(&self) -> (Arc<State>, Arc<ClusterView>) {
         loop {
             let state = self.replica.state();
             let consensus = self.replica.consensus();
             let view = self.replica.evidence().view(&state, &consensus);
-            let is_awaited =
-                |host: &Host| host.heard == Heard::Unknown && host.silent_for < HEALTH_AGE_MAX;
+            let is_awaited = |host: &Host| {
+                host.liveness == Liveness::Unknown && host.unreachable_for < HEALTH_AGE_MAX
+            };
             if !view.hosts.values().any(is_awaited) {
                 return (state, view);
             }
-            sleep(LAP).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Computes the parts of a preview that follow from the state and the health samples. The caller
 /// adds the results of the host checks.
-pub fn foreseen(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
-    let (state, view) = &at_rest(state, view);
+pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
+    let (state, view) = &without_updates_in_progress(state, view);
     let mut copy = state.clone();
-    let tried = try_on(&mut copy, view, spec);
+    let attempt = try_plan(&mut copy, view, spec);
     let names: Vec<&NodeName> = match &spec.nodes {
         Some(names) => names.iter().collect(),
         None => state.nodes.keys().collect(),
     };
-    let strategy = &spec.strategy.clone().completed();
+    let strategy = &spec.strategy.clone().normalized();
     let mut cautions = cautions(state, view, spec.release.as_ref(), strategy);
-    cautions.extend(preference::caution(state, spec));
-    let nodes = order::forward(state, view, strategy.order, &names);
-    let leaders = nodes.iter().any(|node| handoff::is_due(state, view, node));
-    let plan = tried.plan.and_then(|id| copy.plans.get(&id));
+    cautions.extend(preference::override_warning(state, spec));
+    let nodes = order::update_order(state, view, strategy.order, &names);
+    let needs_handoff = nodes
+        .iter()
+        .any(|node| handoff::is_required(state, view, node));
+    let plan = attempt.plan.and_then(|id| copy.plans.get(&id));
     let blocked = match (plan, nodes.first()) {
         (Some(plan), Some(first)) => gates::for_update(state, view, plan, first),
         _ => Vec::new(),
     };
     let (later, blocked): (Vec<_>, Vec<_>) = blocked
         .into_iter()
-        .partition(|blocked| blocked.gate.is_asked_for());
+        .partition(|blocked| blocked.gate.is_opt_in());
     cautions.extend(later.into_iter().map(|blocked| blocked.detail));
     let target = plan
-        .filter(|_| leaders)
+        .filter(|_| needs_handoff)
         .and_then(|plan| handoff::target(state, view, plan));
     let waves = waves(spec, strategy, view, &nodes);
     let moved = waves.iter().flatten().filter(|node| !node.already_there);
@@ -126,10 +129,12 @@ pub fn foreseen(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
             .map(|node| node.name.clone()),
         min_available: strategy.min_available_of(state.nodes.len()),
         cautions,
-        takes_ms: strategy.takes(moved.count(), &strategy.deadlines).0,
+        takes_ms: strategy
+            .estimate_duration(moved.count(), &strategy.deadlines)
+            .0,
         waves,
         blocked,
-        refused: tried.refused,
+        refused: attempt.refused,
         basis: preconditions::basis(state, spec.nodes.as_ref()),
     }
 }
@@ -140,7 +145,7 @@ fn cautions(
     release: Option<&Release>,
     strategy: &Strategy,
 ) -> Vec<String> {
-    let mut cautions = attention::cautions(state, view);
+    let mut cautions = attention::start_warnings(state, view);
     if strategy.hard_fork {
         let what = "all nodes stop before any node restarts, so the database is unavailable during that time";
         cautions.insert(0, what.to_owned());
@@ -159,19 +164,21 @@ fn cautions(
             "the plan waits for `aegis-updates plan resume` after the first {count} nodes"
         )),
     }
-    if release.is_some_and(Release::has_no_way_back) {
-        let but = if strategy.snapshot {
+    if release.is_some_and(Release::prevents_rollback) {
+        let exception = if strategy.snapshot {
             " except by restoring the database backups"
         } else {
             ""
         };
-        cautions.push(format!("this release changes the data irreversibly: once the first node restarts, it CANNOT BE ROLLED BACK{but}, and a node that fails stays down"));
+        cautions.push(format!("this release changes the data irreversibly: once the first node restarts, it CANNOT BE ROLLED BACK{exception}, and a node that fails stays down"));
     }
     if strategy.snapshot {
         let what = "`aegis-updates rollback --restore` requires `hooks.restore` on every host; database backups of Aegis 0.2 and 0.3 do not include SQL tables, time series, graphs or users";
         cautions.push(what.to_owned());
     }
-    if let Some(newer) = release.and_then(|release| no_return::after(state, release)) {
+    if let Some(newer) =
+        release.and_then(|release| no_return::newer_irreversible_release(state, release))
+    {
         cautions.push(format!(
             "{} changed the data irreversibly: this release cannot read it unless you have restored an earlier backup",
             newer.version
@@ -182,17 +189,18 @@ fn cautions(
 
 /// Returns the state and view as if no active plan were updating a node. A new plan only waits for
 /// such updates, so they must not appear to block it.
-fn at_rest(state: &State, view: &ClusterView) -> (State, ClusterView) {
+fn without_updates_in_progress(state: &State, view: &ClusterView) -> (State, ClusterView) {
     let (mut state, mut view) = (state.clone(), view.clone());
-    let in_hand = |node: &&Node| node.slot.is_some() && state.live_plan_of(&node.name).is_some();
-    let in_hand = state.nodes.values().filter(in_hand);
-    let in_hand: Vec<NodeName> = in_hand.map(|node| node.name.clone()).collect();
-    for name in in_hand {
+    let in_progress =
+        |node: &&Node| node.slot.is_some() && state.live_plan_of(&node.name).is_some();
+    let in_progress = state.nodes.values().filter(in_progress);
+    let in_progress: Vec<NodeName> = in_progress.map(|node| node.name.clone()).collect();
+    for name in in_progress {
         if let Some(node) = state.nodes.get_mut(&name) {
             node.slot = None;
         }
         if let Some(host) = view.hosts.get_mut(&name)
-            && let Heard::Lately { sample, .. } = &mut host.heard
+            && let Liveness::Recent { sample, .. } = &mut host.liveness
         {
             let sample = Arc::make_mut(sample);
             sample.healthy = true;
@@ -203,39 +211,40 @@ fn at_rest(state: &State, view: &ClusterView) -> (State, ClusterView) {
 }
 
 /// Creates and executes the plan on `state`, which must be a scratch copy.
-fn try_on(state: &mut State, view: &ClusterView, spec: &Spec) -> Tried {
-    let mut tried = Tried::default();
+fn try_plan(state: &mut State, view: &ClusterView, spec: &Spec) -> PlanAttempt {
+    let mut attempt = PlanAttempt::default();
     // Report a conflict with an active plan first, because that plan may be the cause of other
     // rejections.
     let all = || state.nodes.keys().cloned().collect();
     let names = spec.nodes.clone().unwrap_or_else(all);
-    if let Err(refusal) = apart(state, spec.kind(), &spec.strategy, &names) {
+    if let Err(refusal) = check_no_conflict(state, spec.kind(), &spec.strategy, &names) {
         // An invalid request takes precedence, so that the operator does not cancel the active plan
         // for one that cannot run.
         let strategy = Strategy {
             allow_drift: true,
-            ..spec.strategy.clone().completed()
+            ..spec.strategy.clone().normalized()
         };
-        let own = check_request(state, spec.release.as_ref(), spec.nodes.as_ref(), &strategy).err();
-        tried.refused = own.or(Some(refusal));
-        return tried;
+        let request_error =
+            check_request(state, spec.release.as_ref(), spec.nodes.as_ref(), &strategy).err();
+        attempt.refused = request_error.or(Some(refusal));
+        return attempt;
     }
     // Missing approvals are reported as a caution, not as a rejection.
     approvals::waive(state);
     match apply_to(state, view, Command::CreatePlan(spec.clone())) {
-        Ok(Reply::Plan { id, .. }) => tried.plan = Some(id),
+        Ok(Reply::Plan { id, .. }) => attempt.plan = Some(id),
         Ok(_) => {}
-        Err(refusal) => tried.refused = Some(refusal),
+        Err(refusal) => attempt.refused = Some(refusal),
     }
-    if let Some(plan) = tried.plan {
+    if let Some(plan) = attempt.plan {
         let execute = Command::ExecutePlan(ExecutePlan {
             plan,
             revision: None,
             basis: None,
         });
-        tried.refused = apply_to(state, view, execute).err();
+        attempt.refused = apply_to(state, view, execute).err();
     }
-    tried
+    attempt
 }
 
 fn apply_to(state: &mut State, view: &ClusterView, command: Command) -> Result<Reply, Refusal> {
@@ -258,7 +267,7 @@ fn apply_to(state: &mut State, view: &ClusterView, command: Command) -> Result<R
 }
 
 #[derive(Default)]
-struct Tried {
+struct PlanAttempt {
     plan: Option<PlanId>,
     refused: Option<Refusal>,
 }
@@ -272,12 +281,12 @@ fn waves(
     nodes: &[&Node],
 ) -> Vec<Vec<PreviewNode>> {
     let at_once = usize::try_from(strategy.max_unavailable).unwrap_or(usize::MAX);
-    let brought = spec.release.as_ref().map(|release| release.sha256);
-    let shown = |node: &&Node| PreviewNode {
+    let release_digest = spec.release.as_ref().map(|release| release.sha256);
+    let to_preview_node = |node: &&Node| PreviewNode {
         node: node.name.clone(),
-        leads: order::leads(view, node),
+        leads: order::is_leader_node(view, node),
         running: node.database.version.clone(),
-        already_there: brought.is_some() && node.database.digest == brought,
+        already_there: release_digest.is_some() && node.database.digest == release_digest,
         disk_free_bytes: None,
         artifact_bytes: None,
         artifact_error: None,
@@ -290,6 +299,6 @@ fn waves(
     waves
         .into_iter()
         .flatten()
-        .map(|wave| wave.iter().map(shown).collect())
+        .map(|wave| wave.iter().map(to_preview_node).collect())
         .collect()
 }

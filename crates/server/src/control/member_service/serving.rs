@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_api::member::{
-    Consensus, Consistency, HostView, Identity, Order, Preview, Reading,
+    Consistency, HostView, Identity, Order, Preview, RaftStatus, StateRead,
 };
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
@@ -23,9 +23,9 @@ use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_host::binary::fetch::shared::Piece;
 use aegis_updates_host::binary::fetch::upload::Upload;
-use aegis_updates_host::files::off_runtime;
+use aegis_updates_host::files::run_blocking;
 use aegis_updates_host::trust;
-use aegis_updates_host::trust::Read;
+use aegis_updates_host::trust::VerifiedRepository;
 use aegis_updates_raft::view::Role;
 use futures_util::future::{BoxFuture, join_all};
 
@@ -33,48 +33,50 @@ use super::MemberService;
 use crate::control::clock;
 use crate::control::peers::client;
 use crate::control::peers::wire::{
-    self, Answer, ExplainAnswer, HostsAnswer, PreviewAsk, ReplaceAsk, Steer, SteerAsk,
+    self, ExplainResponse, HostsResponse, LeaderResponse, MembershipOperation, MembershipRequest,
+    PreviewRequest, RotateCaRequest,
 };
 use crate::control::replica::millis;
 use crate::control::service::{
-    Call, Fenced, MembershipAct, Place, Readiness, Service, Source, Unavailable, WriteError,
+    FencedState, JournalCursor, MembershipAction, MetadataSource, Readiness, Service, Unavailable,
+    WriteError, WriteRequest,
 };
 use crate::control::watcher::Watcher;
 
 /// Long enough for every host to check the release.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(6);
 /// A host that takes longer to report its own status is shown as unreachable.
-const OWN_WORD_TIMEOUT: Duration = Duration::from_secs(1);
+const HOST_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MemberService {
     /// On the leader, returns what the cluster is waiting for and what needs an operator.
-    pub fn explained(&self) -> ExplainAnswer {
-        if !self.leads() {
-            return Answer::NotLeader;
+    pub fn handle_explain(&self) -> ExplainResponse {
+        if !self.is_leader() {
+            return LeaderResponse::NotLeader;
         }
         let state = self.replica.state();
         let consensus = self.replica.consensus();
         let view = self.replica.evidence().view(&state, &consensus);
-        Answer::Known(decision::attention::explain(&state, &view))
+        LeaderResponse::Known(decision::attention::explain(&state, &view))
     }
 
     /// On the leader, returns its view of every host.
-    pub fn heard_hosts(&self) -> HostsAnswer {
-        if !self.leads() {
-            return Answer::NotLeader;
+    pub fn handle_hosts(&self) -> HostsResponse {
+        if !self.is_leader() {
+            return LeaderResponse::NotLeader;
         }
         let consensus = self.replica.consensus();
         let state = self.replica.state();
-        Answer::Known(self.replica.evidence().hosts(&state, &consensus))
+        LeaderResponse::Known(self.replica.evidence().hosts(&state, &consensus))
     }
 
-    async fn read_at(&self, consistency: Consistency) -> Result<Reading, Unavailable> {
+    async fn read_at(&self, consistency: Consistency) -> Result<StateRead, Unavailable> {
         match consistency {
-            Consistency::Linearizable => Ok(Reading {
+            Consistency::Linearizable => Ok(StateRead {
                 state: self.replica.read().await?,
                 stale_ms: None,
             }),
-            Consistency::Local => Ok(Reading {
+            Consistency::Local => Ok(StateRead {
                 state: self.replica.state(),
                 stale_ms: Some(millis(self.replica.commit_age())),
             }),
@@ -82,9 +84,12 @@ impl MemberService {
     }
 
     /// Returns the local host's status. Other members request it when there is no leader.
-    pub fn own_word(&self) -> HostView {
-        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        let newest = said.as_ref();
+    pub fn local_status(&self) -> HostView {
+        let last_sample = self
+            .last_sample
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let newest = last_sample.as_ref();
         HostView {
             reachable: true,
             age_ms: newest.map(|(at, _)| millis(at.elapsed())),
@@ -94,16 +99,16 @@ impl MemberService {
         }
     }
 
-    pub async fn own_log(&self, lines: usize) -> Result<Vec<String>, String> {
+    pub async fn local_database_log(&self, lines: usize) -> Result<Vec<String>, String> {
         self.local_host.database_log(lines).await
     }
 
-    async fn hosts_anywhere(&self) -> BTreeMap<NodeName, HostView> {
+    async fn collect_hosts(&self) -> BTreeMap<NodeName, HostView> {
         if self.consensus().leader.is_some() {
-            let here = || -> BoxFuture<'_, _> { Box::pin(ready(self.heard_hosts())) };
+            let here = || -> BoxFuture<'_, _> { Box::pin(ready(self.handle_hosts())) };
             let within = self.replica.timeouts().read;
-            if let Ok(heard) = self.ask_leader(wire::HOSTS, &(), here, within).await {
-                return heard;
+            if let Ok(hosts) = self.call_leader(wire::HOSTS, &(), here, within).await {
+                return hosts;
             }
         }
         self.ask_every_host().await
@@ -114,47 +119,48 @@ impl MemberService {
         let state = self.replica.state();
         let peers = self.replica.member().peer_client();
         let me = self.replica.me();
-        let asked = state.nodes.values().map(|node| {
+        let pending = state.nodes.values().map(|node| {
             let (name, member, peers) = (node.name.clone(), node.member, &peers);
             async move {
                 if member == me {
-                    return (name, self.own_word());
+                    return (name, self.local_status());
                 }
-                let told = client::ask(peers, member, wire::OWN_HOST, &(), OWN_WORD_TIMEOUT);
-                (name, told.await.unwrap_or_default())
+                let response =
+                    client::request(peers, member, wire::OWN_HOST, &(), HOST_STATUS_TIMEOUT);
+                (name, response.await.unwrap_or_default())
             }
         });
-        join_all(asked).await.into_iter().collect()
+        join_all(pending).await.into_iter().collect()
     }
 }
 
 impl Service for MemberService {
-    fn submit(&self, call: Call) -> BoxFuture<'_, Result<Reply, WriteError>> {
+    fn submit(&self, call: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>> {
         Box::pin(async move {
             let written = self.replica.submit(call).await?;
             Ok(written.reply)
         })
     }
 
-    fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<Reading, Unavailable>> {
+    fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<StateRead, Unavailable>> {
         Box::pin(self.read_at(consistency))
     }
 
     fn explain(&self) -> BoxFuture<'_, Result<Vec<Wait>, Unavailable>> {
         let within = self.replica.timeouts().read;
         Box::pin(async move {
-            let here = || -> BoxFuture<'_, _> { Box::pin(ready(self.explained())) };
-            let asked = self.ask_leader(wire::EXPLAIN, &(), here, within).await;
-            asked.map_err(unanswered)
+            let here = || -> BoxFuture<'_, _> { Box::pin(ready(self.handle_explain())) };
+            let pending = self.call_leader(wire::EXPLAIN, &(), here, within).await;
+            pending.map_err(to_unavailable)
         })
     }
 
     fn preview(&self, spec: Spec) -> BoxFuture<'_, Result<Preview, Unavailable>> {
         Box::pin(async move {
-            let ask = PreviewAsk { spec };
-            let here = || -> BoxFuture<'_, _> { Box::pin(self.previewed(&ask)) };
-            let asked = self.ask_leader(wire::PREVIEW, &ask, here, PREVIEW_TIMEOUT);
-            asked.await.map_err(unanswered)
+            let request = PreviewRequest { spec };
+            let here = || -> BoxFuture<'_, _> { Box::pin(self.handle_preview(&request)) };
+            let pending = self.call_leader(wire::PREVIEW, &request, here, PREVIEW_TIMEOUT);
+            pending.await.map_err(to_unavailable)
         })
     }
 
@@ -163,44 +169,45 @@ impl Service for MemberService {
             .published_digest(url, self.replica.origins())
     }
 
-    fn program_in(
+    fn binary_digest_in_archive(
         &self,
         url: String,
         archive: Digest,
     ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
         let origins = self.replica.origins();
-        self.local_host.program_in(url, archive, origins)
+        self.local_host
+            .binary_digest_in_archive(url, archive, origins)
     }
 
-    fn keep_artifact(
+    fn store_artifact(
         &self,
         sha256: Digest,
         upload: Upload,
     ) -> BoxFuture<'_, Result<Digest, String>> {
-        self.local_host.keep_artifact(sha256, upload)
+        self.local_host.store_artifact(sha256, upload)
     }
 
-    fn artifact(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
-        self.local_host.piece(sha256, offset)
+    fn read_artifact_chunk(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
+        self.local_host.read_chunk(sha256, offset)
     }
 
     fn read_repository(
         &self,
         repository: Repository,
-        from: Source,
-    ) -> BoxFuture<'_, Result<Read, trust::Error>> {
-        let origins = (from == Source::Origin).then(|| self.replica.origins());
+        from: MetadataSource,
+    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
+        let origins = (from == MetadataSource::Origin).then(|| self.replica.origins());
         let wall_ms = match from {
             // At time zero, no metadata has expired.
-            Source::Roots => 0,
-            Source::Origin | Source::Log => self.replica.state().head.clock.wall_ms,
+            MetadataSource::Roots => 0,
+            MetadataSource::Origin | MetadataSource::Log => self.replica.state().head.clock.wall_ms,
         };
         self.local_host
             .read_repository(repository, origins, wall_ms)
     }
 
     fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>> {
-        Box::pin(self.hosts_anywhere())
+        Box::pin(self.collect_hosts())
     }
 
     fn database_log(
@@ -210,33 +217,33 @@ impl Service for MemberService {
     ) -> BoxFuture<'_, Result<Vec<String>, String>> {
         Box::pin(async move {
             if of == self.replica.me() {
-                return self.own_log(lines).await;
+                return self.local_database_log(lines).await;
             }
             let (peers, within) = (
                 self.replica.member().peer_client(),
                 self.replica.timeouts().read,
             );
-            let asked = client::ask(&peers, of, wire::LOG, &lines, within).await;
-            asked.map_err(|why| format!("the node's daemon is unreachable: {why}"))?
+            let pending = client::request(&peers, of, wire::LOG, &lines, within).await;
+            pending.map_err(|why| format!("the node's daemon is unreachable: {why}"))?
         })
     }
 
-    fn own_host(&self) -> HostView {
-        self.own_word()
+    fn local_host_view(&self) -> HostView {
+        self.local_status()
     }
 
-    fn answer_within(&self) -> Duration {
+    fn response_timeout(&self) -> Duration {
         self.replica.timeouts().write
     }
 
-    fn consensus(&self) -> Consensus {
+    fn consensus(&self) -> RaftStatus {
         let view = self.replica.consensus();
         // Raft keeps reporting the last leader after contact is lost, so hide it while this member
         // is isolated.
-        let leads = self.replica.commit_age() < ISOLATED_AFTER.as_duration();
+        let has_contact = self.replica.commit_age() < ISOLATED_AFTER.as_duration();
         let ids = |ids: std::collections::BTreeSet<u64>| ids.into_iter().map(MemberId).collect();
-        Consensus {
-            leader: view.leader.filter(|_| leads).map(MemberId),
+        RaftStatus {
+            leader: view.leader.filter(|_| has_contact).map(MemberId),
             term: view.term,
             role: role_name(view.role).to_owned(),
             voters: ids(view.voters),
@@ -244,15 +251,15 @@ impl Service for MemberService {
             quorum_ack_age_ms: view.quorum_ack_age.map(millis),
             applied: view.last_applied.unwrap_or(0),
             changing: view.membership_changing,
-            lost: self.replica.member().lost(),
+            lost: self.replica.member().unreachable_reason(),
             outdated: self.replica.is_outdated(),
         }
     }
 
     fn identity(&self) -> Identity {
-        let shown = self.held.issuer();
+        let issuer = self.key_store.issuer();
         Identity {
-            ca_fingerprint: shown.unwrap_or(self.identity.ca_fingerprint),
+            ca_fingerprint: issuer.unwrap_or(self.identity.ca_fingerprint),
             ..self.identity.clone()
         }
     }
@@ -260,7 +267,7 @@ impl Service for MemberService {
     fn journal(
         &self,
         order: Order,
-        after: Option<Place>,
+        after: Option<JournalCursor>,
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>> {
         let replica = self.replica.clone();
@@ -270,7 +277,7 @@ impl Service for MemberService {
             if let Some(recent) = recent {
                 return Ok(recent);
             }
-            let read = off_runtime(move || replica.journal(order, after, limit)).await;
+            let read = run_blocking(move || replica.journal(order, after, limit)).await;
             let read = read.map(|records| records.into_iter().map(Arc::new).collect());
             read.map_err(|error| {
                 tracing::error!(%error, "failed to read the journal");
@@ -279,11 +286,11 @@ impl Service for MemberService {
         })
     }
 
-    fn fenced(&self) -> Option<Fenced> {
+    fn fenced_state(&self) -> Option<FencedState> {
         self.replica.published().fenced()
     }
 
-    fn applied(&self) -> Watcher {
+    fn watch_applied(&self) -> Watcher {
         Watcher::new(self.replica.published().watch_index())
     }
 
@@ -293,8 +300,8 @@ impl Service for MemberService {
         reason: Option<String>,
         to: NodeName,
     ) -> BoxFuture<'_, Result<Reply, WriteError>> {
-        let act = Steer::Transfer { to };
-        Box::pin(self.steer_anywhere(SteerAsk { actor, reason, act }))
+        let act = MembershipOperation::Transfer { to };
+        Box::pin(self.change_membership_via_leader(MembershipRequest { actor, reason, act }))
     }
 
     fn change_member(
@@ -302,30 +309,30 @@ impl Service for MemberService {
         actor: Principal,
         reason: Option<String>,
         node: NodeName,
-        act: MembershipAct,
+        act: MembershipAction,
     ) -> BoxFuture<'_, Result<Reply, WriteError>> {
-        let act = Steer::Change { node, act };
-        Box::pin(self.steer_anywhere(SteerAsk { actor, reason, act }))
+        let act = MembershipOperation::Change { node, act };
+        Box::pin(self.change_membership_via_leader(MembershipRequest { actor, reason, act }))
     }
 
-    fn replace_ca(
+    fn rotate_ca(
         &self,
         actor: Principal,
         reason: Option<String>,
         given: Option<(String, String)>,
     ) -> BoxFuture<'_, Result<Reply, WriteError>> {
-        let ask = ReplaceAsk {
+        let request = RotateCaRequest {
             actor,
             reason,
             given,
         };
-        Box::pin(self.replace_anywhere(ask))
+        Box::pin(self.rotate_ca_via_leader(request))
     }
 
-    fn member_is_at(&self, node: &NodeName, peer: &str) -> Result<(), Refusal> {
+    fn set_peer_address(&self, node: &NodeName, peer: &str) -> Result<(), Refusal> {
         let member = self.replica.state().node(node)?.member;
         let peers = self.replica.member().peer_client();
-        peers.learn(member.0, peer);
+        peers.set_address(member.0, peer);
         Ok(())
     }
 
@@ -345,7 +352,7 @@ impl Service for MemberService {
 
 /// Converts the error of a read-only request. It changes nothing, so a lost response does not leave
 /// an unknown outcome.
-fn unanswered(error: WriteError) -> Unavailable {
+fn to_unavailable(error: WriteError) -> Unavailable {
     match error {
         WriteError::NotWritten(lost) => lost,
         WriteError::Refused(_) | WriteError::OutcomeUnknown => Unavailable::QuorumLost,

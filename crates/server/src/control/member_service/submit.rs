@@ -9,25 +9,29 @@ use aegis_updates_core::state_machine::refusal::Refusal;
 use tokio::time::Instant;
 
 use super::MemberService;
-use crate::control::peers::wire::{SubmitAnswer, SubmitAsk};
-use crate::control::service::{Call, WriteError};
+use crate::control::peers::wire::{SubmitRequest, SubmitResponse};
+use crate::control::service::{WriteError, WriteRequest};
 
 impl MemberService {
     /// Proposes a write from the member `from` if this member is the leader. It is never forwarded
     /// again.
-    pub async fn carried(&self, from: MemberId, ask: SubmitAsk) -> SubmitAnswer {
-        let SubmitAsk {
+    pub async fn handle_forwarded(
+        &self,
+        from: MemberId,
+        forwarded: SubmitRequest,
+    ) -> SubmitResponse {
+        let SubmitRequest {
             actor,
             reason,
             request,
             command,
             within_ms,
-        } = ask;
-        if !may_carry(from, &actor, &command) {
+        } = forwarded;
+        if !may_forward(from, &actor, &command) {
             tracing::warn!(%from, %actor, "rejected a command that the sending member is not allowed to forward");
             return Err(WriteError::Refused(Refusal::NotTheLeader));
         }
-        let call = Call {
+        let call = WriteRequest {
             actor,
             reason,
             request,
@@ -35,16 +39,16 @@ impl MemberService {
         };
         let within = Duration::from_millis(within_ms).min(self.replica.timeouts().write);
         let deadline = Instant::now() + within;
-        self.replica.write_here(&call, deadline).await
+        self.replica.write_local(&call, deadline).await
     }
 }
 
 /// A member may forward commands for clients that it has authenticated, for its own host and for
 /// itself. It may not forward commands that only the leader proposes.
-fn may_carry(from: MemberId, actor: &Principal, command: &Command) -> bool {
-    let speaks = match actor {
+fn may_forward(from: MemberId, actor: &Principal, command: &Command) -> bool {
+    let is_authorized = match actor {
         Principal::Token { .. } => true,
         Principal::Host { member, .. } | Principal::Member { member } => *member == from,
     };
-    speaks && command.is_carried()
+    is_authorized && command.is_forwardable()
 }

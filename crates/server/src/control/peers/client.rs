@@ -17,41 +17,41 @@ use crate::control::service::{Unavailable, WriteError};
 
 /// Why a request to another member failed.
 #[derive(Debug)]
-pub enum Unanswered {
+pub enum PeerCallError {
     /// The member certainly did not act on the request, so it is safe to retry.
-    NotTaken(String),
+    NotProcessed(String),
     /// The member may have acted on the request.
-    Lost(String),
+    OutcomeUnknown(String),
 }
 
 /// Long enough to transfer 1 MiB over a slow link.
-const PIECE_WITHIN: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fetches one chunk of a release from another member.
-pub async fn piece(
+pub async fn fetch_chunk(
     peers: &PeerClient,
     to: MemberId,
-    ask: &wire::PieceAsk,
+    request: &wire::ChunkRequest,
 ) -> Result<Piece, String> {
-    let answer = post(peers, to, wire::PIECE, ask, PIECE_WITHIN).await;
-    let answer = answer.map_err(|error| error.to_string())?;
-    let size = answer.headers().get(wire::SIZE);
+    let response = post(peers, to, wire::CHUNK, request, CHUNK_TIMEOUT).await;
+    let response = response.map_err(|error| error.to_string())?;
+    let size = response.headers().get(wire::SIZE_HEADER);
     Ok(Piece {
         size: size.and_then(|size| size.to_str().ok()?.parse().ok()),
-        bytes: answer.into_body(),
+        bytes: response.into_body(),
     })
 }
 
 /// Sends `request` to the member `to` and decodes its response.
-pub async fn ask<A: Serialize, T: DeserializeOwned>(
+pub async fn request<A: Serialize, T: DeserializeOwned>(
     peers: &PeerClient,
     to: MemberId,
     path: &str,
-    ask: &A,
+    request: &A,
     within: Duration,
-) -> Result<T, Unanswered> {
-    let answer = post(peers, to, path, ask, within).await?;
-    wire::decode(answer.body()).map_err(Unanswered::Lost)
+) -> Result<T, PeerCallError> {
+    let response = post(peers, to, path, request, within).await?;
+    wire::decode(response.body()).map_err(PeerCallError::OutcomeUnknown)
 }
 
 async fn post<A: Serialize>(
@@ -60,48 +60,48 @@ async fn post<A: Serialize>(
     path: &str,
     ask: &A,
     within: Duration,
-) -> Result<Response<Bytes>, Unanswered> {
-    let body = wire::encode(ask).map_err(Unanswered::NotTaken)?;
+) -> Result<Response<Bytes>, PeerCallError> {
+    let body = wire::encode(ask).map_err(PeerCallError::NotProcessed)?;
     let request = Request::builder()
         .method(Method::POST)
         .uri(path)
         .body(Bytes::from(body))
-        .map_err(|error| Unanswered::NotTaken(error.to_string()))?;
-    let answer = peers
+        .map_err(|error| PeerCallError::NotProcessed(error.to_string()))?;
+    let response = peers
         .request(to.0, request, within)
         .await
         .map_err(|error| match error {
             PeerError::Unknown(_) | PeerError::NotSent { .. } => {
-                Unanswered::NotTaken(error.to_string())
+                PeerCallError::NotProcessed(error.to_string())
             }
-            PeerError::NoAnswer { .. } => Unanswered::Lost(error.to_string()),
+            PeerError::NoResponse { .. } => PeerCallError::OutcomeUnknown(error.to_string()),
         })?;
-    if answer.status() != StatusCode::OK {
+    if response.status() != StatusCode::OK {
         // The server returns an error status only before it has acted on a request.
-        let text = String::from_utf8_lossy(answer.body());
-        return Err(Unanswered::NotTaken(format!(
+        let text = String::from_utf8_lossy(response.body());
+        return Err(PeerCallError::NotProcessed(format!(
             "member {to} returned {}: {text}",
-            answer.status()
+            response.status()
         )));
     }
-    Ok(answer)
+    Ok(response)
 }
 
-impl fmt::Display for Unanswered {
+impl fmt::Display for PeerCallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotTaken(reason) | Self::Lost(reason) => f.write_str(reason),
+            Self::NotProcessed(reason) | Self::OutcomeUnknown(reason) => f.write_str(reason),
         }
     }
 }
 
-impl std::error::Error for Unanswered {}
+impl std::error::Error for PeerCallError {}
 
-impl From<Unanswered> for WriteError {
-    fn from(unanswered: Unanswered) -> Self {
-        match unanswered {
-            Unanswered::NotTaken(_) => Unavailable::NoLeader.into(),
-            Unanswered::Lost(_) => Self::OutcomeUnknown,
+impl From<PeerCallError> for WriteError {
+    fn from(error: PeerCallError) -> Self {
+        match error {
+            PeerCallError::NotProcessed(_) => Unavailable::NoLeader.into(),
+            PeerCallError::OutcomeUnknown(_) => Self::OutcomeUnknown,
         }
     }
 }

@@ -27,33 +27,32 @@ const BODY_MAX: usize = 1 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Set once the member has started. Until then, requests get a 503 response.
-pub type Slot = Arc<OnceLock<Arc<MemberService>>>;
+pub type ServiceCell = Arc<OnceLock<Arc<MemberService>>>;
 
 /// Returns the handler for non-Raft requests. They run on the caller's runtime instead of the Raft
 /// thread, so that they cannot delay the heartbeats on the same listener.
-pub fn handler(slot: Slot) -> Handler {
+pub fn handler(cell: ServiceCell) -> Handler {
     let runtime = Handle::current();
     Arc::new(move |from, request| {
-        let slot = slot.clone();
-        let answered = runtime.spawn(async move {
-            let Some(member_service) = slot.get().cloned() else {
-                return plain(StatusCode::SERVICE_UNAVAILABLE, "this member is starting");
+        let cell = cell.clone();
+        let task = runtime.spawn(async move {
+            let Some(member_service) = cell.get().cloned() else {
+                return text_response(StatusCode::SERVICE_UNAVAILABLE, "this member is starting");
             };
-            answer(member_service, from, request).await
+            dispatch(member_service, from, request).await
         });
         // Cancel the task if the peer disconnects.
-        let answered = AbortOnDropHandle::new(answered);
+        let task = AbortOnDropHandle::new(task);
         // After a panic the request may have taken effect. An empty body fails to decode, so the
         // peer treats the outcome as unknown.
         Box::pin(async move {
-            answered
-                .await
-                .unwrap_or_else(|_| Response::new(full(Vec::new())))
+            task.await
+                .unwrap_or_else(|_| Response::new(full_body(Vec::new())))
         })
     })
 }
 
-async fn answer(
+async fn dispatch(
     member_service: Arc<MemberService>,
     from: PeerIdentity,
     request: Request<Incoming>,
@@ -62,41 +61,76 @@ async fn answer(
     let body = Limited::new(request.into_body(), BODY_MAX).collect();
     let body = match timeout(BODY_TIMEOUT, body).await {
         Ok(Ok(body)) => body.to_bytes(),
-        Ok(Err(error)) => return plain(StatusCode::BAD_REQUEST, &error.to_string()),
+        Ok(Err(error)) => return text_response(StatusCode::BAD_REQUEST, &error.to_string()),
         Err(_) => {
-            return plain(
+            return text_response(
                 StatusCode::REQUEST_TIMEOUT,
                 "timed out reading the request body",
             );
         }
     };
     if path == JOIN {
-        return on(&body, |ask| member_service.join(from, ask)).await;
+        return handle(&body, |message| member_service.join(from, message)).await;
     }
     let PeerIdentity::Member(from) = from else {
-        return plain(
+        return text_response(
             StatusCode::FORBIDDEN,
             "a peer without a certificate may only send join requests",
         );
     };
     let from = MemberId(from);
     match path.as_str() {
-        wire::SUBMIT => on(&body, |ask| member_service.carried(from, ask)).await,
-        wire::PERMIT => on(&body, |ask| member_service.permit(from, ask)).await,
-        wire::SAMPLE => on(&body, async |ask| member_service.sample(from, ask)).await,
-        wire::EXPLAIN => on(&body, async |()| member_service.explained()).await,
-        wire::HOSTS => on(&body, async |()| member_service.heard_hosts()).await,
-        wire::OWN_HOST => on(&body, async |()| member_service.own_word()).await,
-        wire::PREVIEW => on(&body, async |ask| member_service.previewed(&ask).await).await,
-        wire::LOOK => on(&body, |ask| member_service.look(ask)).await,
-        wire::DATA_CAUTIONS => on(&body, async |()| member_service.data_cautions().await).await,
-        wire::LOG => on(&body, |lines| member_service.own_log(lines)).await,
-        wire::AUTHORITY => on(&body, async |()| member_service.give_authority(from)).await,
-        wire::CERTIFY => on(&body, async |ask| member_service.certify(from, &ask)).await,
-        wire::REPLACE => on(&body, async |ask| member_service.replace(&ask).await).await,
-        wire::PIECE => piece(&member_service, &body).await,
-        wire::STEER => on(&body, async |ask| member_service.steer(&ask).await).await,
-        _ => plain(
+        wire::SUBMIT => {
+            handle(&body, |message| {
+                member_service.handle_forwarded(from, message)
+            })
+            .await
+        }
+        wire::PERMIT => handle(&body, |message| member_service.handle_permit(from, message)).await,
+        wire::SAMPLE => {
+            handle(&body, async |message| {
+                member_service.handle_sample(from, message)
+            })
+            .await
+        }
+        wire::EXPLAIN => handle(&body, async |()| member_service.handle_explain()).await,
+        wire::HOSTS => handle(&body, async |()| member_service.handle_hosts()).await,
+        wire::OWN_HOST => handle(&body, async |()| member_service.local_status()).await,
+        wire::PREVIEW => {
+            handle(&body, async |message| {
+                member_service.handle_preview(&message).await
+            })
+            .await
+        }
+        wire::HOST_CHECK => handle(&body, |message| member_service.check_release(message)).await,
+        wire::DATA_CAUTIONS => handle(&body, async |()| member_service.data_cautions().await).await,
+        wire::LOG => handle(&body, |lines| member_service.local_database_log(lines)).await,
+        wire::AUTHORITY => {
+            handle(&body, async |()| {
+                member_service.handle_authority_request(from)
+            })
+            .await
+        }
+        wire::CERTIFY => {
+            handle(&body, async |message| {
+                member_service.certify(from, &message)
+            })
+            .await
+        }
+        wire::ROTATE_CA => {
+            handle(&body, async |message| {
+                member_service.handle_rotate_ca(&message).await
+            })
+            .await
+        }
+        wire::CHUNK => serve_chunk(&member_service, &body).await,
+        wire::MEMBERSHIP => {
+            handle(&body, async |message| {
+                member_service.handle_membership_request(&message).await
+            })
+            .await
+        }
+        _ => text_response(
             StatusCode::NOT_FOUND,
             "this daemon version does not support the requested peer route",
         ),
@@ -104,54 +138,59 @@ async fn answer(
 }
 
 /// Serves a chunk of a release as a raw body. Encoding it as a message would double its size.
-async fn piece(member_service: &MemberService, body: &[u8]) -> Response<Body> {
-    let ask: wire::PieceAsk = match wire::decode(body) {
-        Ok(ask) => ask,
-        Err(error) => return plain(StatusCode::BAD_REQUEST, &error),
+async fn serve_chunk(member_service: &MemberService, body: &[u8]) -> Response<Body> {
+    let message: wire::ChunkRequest = match wire::decode(body) {
+        Ok(message) => message,
+        Err(error) => return text_response(StatusCode::BAD_REQUEST, &error),
     };
-    let Some(piece) = member_service.piece(ask.sha256, ask.offset).await else {
-        return plain(
+    let Some(serve_chunk) = member_service
+        .read_chunk(message.sha256, message.offset)
+        .await
+    else {
+        return text_response(
             StatusCode::NOT_FOUND,
             "this member does not have the requested release",
         );
     };
-    let mut response = Response::new(full(piece.bytes.into()));
-    if let Some(size) = piece.size {
-        response.headers_mut().insert(wire::SIZE, size.into());
+    let mut response = Response::new(full_body(serve_chunk.bytes.into()));
+    if let Some(size) = serve_chunk.size {
+        response
+            .headers_mut()
+            .insert(wire::SIZE_HEADER, size.into());
     }
     response
 }
 
 /// Decodes the request, passes it to the handler, and encodes the response.
-async fn on<A, T, F, W>(body: &[u8], act: F) -> Response<Body>
+async fn handle<A, T, F, W>(body: &[u8], handler_fn: F) -> Response<Body>
 where
     A: DeserializeOwned,
     T: Serialize,
     F: FnOnce(A) -> W,
     W: Future<Output = T>,
 {
-    let ask = match wire::decode(body) {
-        Ok(ask) => ask,
-        Err(error) => return plain(StatusCode::BAD_REQUEST, &error),
+    let message = match wire::decode(body) {
+        Ok(message) => message,
+        Err(error) => return text_response(StatusCode::BAD_REQUEST, &error),
     };
-    match wire::encode(&act(ask).await) {
-        Ok(bytes) => Response::new(full(bytes)),
+    match wire::encode(&handler_fn(message).await) {
+        Ok(bytes) => Response::new(full_body(bytes)),
         // The request has taken effect, and an error status would tell the peer that it has not. An
         // empty body makes the peer treat the outcome as unknown.
         Err(error) => {
             tracing::error!(%error, "failed to encode a response to a peer");
-            Response::new(full(Vec::new()))
+            Response::new(full_body(Vec::new()))
         }
     }
 }
 
-fn plain(status: StatusCode, reason: &str) -> Response<Body> {
-    let mut response = Response::new(full(reason.as_bytes().to_vec()));
+fn text_response(status: StatusCode, reason: &str) -> Response<Body> {
+    let mut response = Response::new(full_body(reason.as_bytes().to_vec()));
     *response.status_mut() = status;
     response
 }
 
-fn full(bytes: Vec<u8>) -> Body {
+fn full_body(bytes: Vec<u8>) -> Body {
     Full::new(Bytes::from(bytes))
         .map_err(|never| match never {})
         .boxed()

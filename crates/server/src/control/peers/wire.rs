@@ -21,7 +21,7 @@ use aegis_updates_core::state_machine::submission::RequestKey;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::control::service::{MembershipAct, WriteError};
+use crate::control::service::{MembershipAction, WriteError};
 
 pub const SUBMIT: &str = "/peer/submit";
 pub const PERMIT: &str = "/peer/permit";
@@ -30,22 +30,22 @@ pub const EXPLAIN: &str = "/peer/explain";
 pub const HOSTS: &str = "/peer/hosts";
 pub const OWN_HOST: &str = "/peer/own-host";
 pub const PREVIEW: &str = "/peer/preview";
-pub const LOOK: &str = "/peer/look";
+pub const HOST_CHECK: &str = "/peer/look";
 /// Since cluster version 2.
 pub const DATA_CAUTIONS: &str = "/peer/data-cautions";
 pub const LOG: &str = "/peer/log";
-pub const STEER: &str = "/peer/steer";
+pub const MEMBERSHIP: &str = "/peer/steer";
 pub const AUTHORITY: &str = "/peer/authority";
 pub const CERTIFY: &str = "/peer/certify";
-pub const REPLACE: &str = "/peer/replace-ca";
-pub const PIECE: &str = "/peer/piece";
+pub const ROTATE_CA: &str = "/peer/replace-ca";
+pub const CHUNK: &str = "/peer/piece";
 /// The response header with a release's total size, sent with a chunk if the member has the whole
 /// file.
-pub const SIZE: &str = "x-size";
+pub const SIZE_HEADER: &str = "x-size";
 
 /// A write that a follower forwards to the leader.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct SubmitAsk {
+pub struct SubmitRequest {
     pub actor: Principal,
     pub reason: Option<String>,
     pub request: Option<RequestKey>,
@@ -54,11 +54,11 @@ pub struct SubmitAsk {
     pub within_ms: u64,
 }
 
-pub type SubmitAnswer = Result<Written, WriteError>;
+pub type SubmitResponse = Result<CommittedWrite, WriteError>;
 
 /// A write that was committed, applied and accepted.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Written {
+pub struct CommittedWrite {
     pub index: u64,
     pub reply: Reply,
 }
@@ -73,11 +73,11 @@ pub struct PermitRequest {
 
 /// `Ok` once the permit is committed. It is rejected if a safety check fails on the leader, or if
 /// the state machine does not accept it.
-pub type PermitAnswer = Result<(), WriteError>;
+pub type PermitResponse = Result<(), WriteError>;
 
 /// A host's periodic health sample, sent to the leader.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct SampleAsk {
+pub struct SampleRequest {
     pub node: NodeName,
     pub sample: Sample,
     /// The cluster versions that this host's daemon supports.
@@ -97,24 +97,24 @@ pub struct SampleAsk {
 /// Tells a host whether its sample reached the leader, and when a majority last acknowledged that
 /// leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SampleAnswer {
+pub struct SampleResponse {
     pub leads: bool,
     pub quorum_ack_age_ms: Option<u64>,
 }
 
 /// The response to a request that only the leader can serve.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Answer<T> {
+pub enum LeaderResponse<T> {
     Known(T),
     NotLeader,
 }
 
-pub type ExplainAnswer = Answer<Vec<Wait>>;
-pub type HostsAnswer = Answer<BTreeMap<NodeName, HostView>>;
-pub type PreviewAnswer = Answer<Preview>;
+pub type ExplainResponse = LeaderResponse<Vec<Wait>>;
+pub type HostsResponse = LeaderResponse<BTreeMap<NodeName, HostView>>;
+pub type PreviewResponse = LeaderResponse<Preview>;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct PreviewAsk {
+pub struct PreviewRequest {
     pub spec: Spec,
 }
 
@@ -144,10 +144,10 @@ pub struct HostCheck {
 impl HostCheck {
     /// Copies the result into `node`. `stored_bytes` is the release's size if any host already has
     /// it, in which case the origin is not needed and its errors are ignored.
-    pub fn put_into(self, lies_bytes: Option<u64>, node: &mut PreviewNode) {
+    pub fn apply_to(self, stored_bytes: Option<u64>, node: &mut PreviewNode) {
         node.disk_free_bytes = self.disk_free_bytes;
-        let origin = match lies_bytes {
-            Some(_) => Some(Ok(lies_bytes)),
+        let origin = match stored_bytes {
+            Some(_) => Some(Ok(stored_bytes)),
             None => self.artifact,
         };
         match self.unfit.map(Err).or(origin) {
@@ -161,31 +161,36 @@ impl HostCheck {
 /// Requests a chunk of a release that the member has or is downloading, starting at `offset`. The
 /// response body is the raw bytes.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct PieceAsk {
+pub struct ChunkRequest {
     pub sha256: Digest,
     pub offset: u64,
 }
 
 /// Asks the leader to transfer leadership or change the membership.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct SteerAsk {
+pub struct MembershipRequest {
     pub actor: Principal,
     pub reason: Option<String>,
-    pub act: Steer,
+    pub act: MembershipOperation,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Steer {
-    Transfer { to: NodeName },
-    Change { node: NodeName, act: MembershipAct },
+pub enum MembershipOperation {
+    Transfer {
+        to: NodeName,
+    },
+    Change {
+        node: NodeName,
+        act: MembershipAction,
+    },
 }
 
-pub type SteerAnswer = Answer<Result<Reply, WriteError>>;
+pub type MembershipResponse = LeaderResponse<Result<Reply, WriteError>>;
 
 /// A request to join the cluster: the new node's details, and a certificate signing request for its
 /// key.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct JoinAsk {
+pub struct JoinRequest {
     pub joiner: JoinCluster,
     pub csr_pem: String,
     #[serde(default)]
@@ -196,7 +201,7 @@ pub struct JoinAsk {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum JoinAnswer {
+pub enum JoinResponse {
     /// Another cluster manages the joiner's database. Sent only in response to `owned_by`.
     OwnedByOther,
     Admitted(Admitted),
@@ -208,19 +213,19 @@ pub enum JoinAnswer {
 /// Asks a voter to sign a certificate for the sender's existing key. `authority` is the fingerprint
 /// of the CA to sign with.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct CertifyAsk {
+pub struct CertifyRequest {
     pub authority: Digest,
     pub csr_pem: String,
 }
 
 /// The certificate in PEM. `None` if the member cannot sign for that CA, or the key is not the
 /// sender's registered key.
-pub type CertifyAnswer = Option<String>;
+pub type CertifyResponse = Option<String>;
 
 /// Asks the leader to start a CA rotation. It can contain a private key, so it does not implement
 /// `Debug`.
 #[derive(Serialize, Deserialize)]
-pub struct ReplaceAsk {
+pub struct RotateCaRequest {
     pub actor: Principal,
     pub reason: Option<String>,
     /// The certificate and key of an existing CA to use, in PEM.
@@ -229,7 +234,7 @@ pub struct ReplaceAsk {
 
 /// The newest CA's certificate and key. `None` if the sender is not a voter, or the member does not
 /// have the key.
-pub type AuthorityAnswer = Option<(String, String)>;
+pub type AuthorityResponse = Option<(String, String)>;
 
 /// The identity and certificates that a new member needs to start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

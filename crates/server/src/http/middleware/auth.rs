@@ -9,49 +9,56 @@ use aegis_updates_core::state_machine::state::State;
 use axum::http::{HeaderMap, header};
 use subtle::ConstantTimeEq as _;
 
-use crate::http::api::Api;
+use crate::http::api::ApiState;
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 use crate::http::routes::session;
 
 /// The listener on which a request arrived.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Entrance {
+pub enum ListenerKind {
     Network,
     /// The local Unix socket, protected by file permissions. A caller without a token acts as the
     /// host.
     ControlSocket {
         /// The login name of the connected user, if known.
-        person: Option<String>,
+        login_name: Option<String>,
     },
 }
 
 /// Identifies the caller. A bearer token takes precedence over a session cookie, and both over the
 /// control socket's host identity.
 pub fn principal(
-    api: &Api,
-    entrance: Entrance,
+    api: &ApiState,
+    listener_kind: ListenerKind,
     headers: &HeaderMap,
     state: &State,
 ) -> Result<Principal, Problem> {
     let (member, own_wall_ms) = (api.core.identity().member, api.core.wall_ms());
-    let hash = match (bearer(headers)?, session::of(headers), entrance) {
+    let hash = match (
+        bearer(headers)?,
+        session::authenticating_cookie(headers),
+        listener_kind,
+    ) {
         (Some(secret), ..) => secret.hash(),
         (None, Some(cookie), _) => {
             let token = api.sessions.token(&cookie, own_wall_ms);
             token.ok_or_else(|| unauthorized("the session has expired or was signed out"))?
         }
-        (None, None, Entrance::ControlSocket { person }) => {
-            return Ok(Principal::Host { member, person });
+        (None, None, ListenerKind::ControlSocket { login_name }) => {
+            return Ok(Principal::Host {
+                member,
+                person: login_name,
+            });
         }
-        (None, None, Entrance::Network) => {
+        (None, None, ListenerKind::Network) => {
             return Err(unauthorized("the request has no token"));
         }
     };
     // Use the later clock: the replicated clock stops while the log is idle, and the host's clock
     // may have been set back.
     let now_wall_ms = own_wall_ms.max(state.head.clock.wall_ms);
-    holder(&hash, state, now_wall_ms)
+    token_principal(&hash, state, now_wall_ms)
 }
 
 /// Returns the request's bearer token, if it has one.
@@ -68,7 +75,7 @@ pub fn bearer(headers: &HeaderMap) -> Result<Option<Secret>, Problem> {
 
 /// Rechecks the caller of a long-running request, such as an event stream. Returns `None` once its
 /// token has expired or been revoked.
-pub fn still_good(principal: &Principal, state: &State, own_wall_ms: u64) -> Option<()> {
+pub fn check_still_valid(principal: &Principal, state: &State, own_wall_ms: u64) -> Option<()> {
     let Principal::Token { id, .. } = principal else {
         return Some(());
     };
@@ -77,7 +84,7 @@ pub fn still_good(principal: &Principal, state: &State, own_wall_ms: u64) -> Opt
     token.is_valid_at(now_wall_ms).then_some(())
 }
 
-fn holder(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Principal, Problem> {
+fn token_principal(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Principal, Problem> {
     // Compare against every token in constant time, so that timing reveals nothing about any hash.
     let found = state.tokens.values().fold(None, |found, token: &Token| {
         let same = token.hash.as_bytes().ct_eq(hash.as_bytes());

@@ -11,7 +11,7 @@ pub const BURST: u64 = 100;
 const BUCKETS_MAX: usize = 1_000;
 
 /// The cost of one request. Buckets count in thousandths of a request to avoid floating point.
-const ONE: u64 = 1_000;
+const REQUEST_COST: u64 = 1_000;
 
 #[derive(Debug)]
 pub struct Limiter {
@@ -44,28 +44,28 @@ impl Limiter {
 
     /// Counts one request. If the caller is over the limit, returns the milliseconds until the next
     /// request is allowed.
-    pub fn take(&mut self, who: &str, now_ms: u64) -> Result<(), u64> {
-        let full = self.burst * ONE;
+    pub fn take(&mut self, caller: &str, now_ms: u64) -> Result<(), u64> {
+        let full = self.burst * REQUEST_COST;
         // Requests per second equals thousandths of a request per millisecond.
         let rate = self.rate_per_s.max(1);
-        if self.buckets.len() >= BUCKETS_MAX && !self.buckets.contains_key(who) {
+        if self.buckets.len() >= BUCKETS_MAX && !self.buckets.contains_key(caller) {
             let refilled =
                 |bucket: &Bucket| bucket.left + now_ms.saturating_sub(bucket.at_ms) * rate >= full;
             self.buckets.retain(|_, bucket| !refilled(bucket));
         }
-        let bucket = self.buckets.entry(who.to_owned()).or_insert(Bucket {
+        let bucket = self.buckets.entry(caller.to_owned()).or_insert(Bucket {
             left: full,
             at_ms: now_ms,
         });
         let gained = now_ms.saturating_sub(bucket.at_ms).saturating_mul(rate);
         bucket.left = bucket.left.saturating_add(gained).min(full);
         bucket.at_ms = bucket.at_ms.max(now_ms);
-        match bucket.left.checked_sub(ONE) {
+        match bucket.left.checked_sub(REQUEST_COST) {
             Some(left) => {
                 bucket.left = left;
                 Ok(())
             }
-            None => Err((ONE - bucket.left).div_ceil(rate)),
+            None => Err((REQUEST_COST - bucket.left).div_ceil(rate)),
         }
     }
 }
@@ -75,7 +75,7 @@ mod tests {
     use super::Limiter;
 
     #[test]
-    fn a_burst_then_the_rate_and_nobody_pays_for_another() {
+    fn limits_burst_and_rate_per_caller() {
         let mut limiter = Limiter::new(50, 100);
         assert!((0..100).all(|_| limiter.take("a", 1_000).is_ok()));
         assert_eq!(limiter.take("a", 1_000), Err(20));
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn time_that_stands_or_goes_back_gives_nothing() {
+    fn stalled_or_reversed_clock_does_not_refill() {
         let mut limiter = Limiter::new(1, 1);
         assert_eq!(limiter.take("a", 5_000), Ok(()));
         assert!(limiter.take("a", 0).is_err() && limiter.take("a", 5_000).is_err());

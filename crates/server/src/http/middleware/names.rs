@@ -8,20 +8,20 @@ use std::net::IpAddr;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, header};
 
-use crate::http::call::clipped;
+use crate::http::call::truncate_input;
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 
 /// The hostnames under which a browser may reach this daemon.
 #[derive(Debug, Clone)]
-pub enum Names {
+pub enum AllowedHosts {
     /// Any hostname. With TLS, the browser checks it against the certificate.
-    Certified,
+    CheckedByTls,
     /// These hostnames, `localhost` and any IP address, none of which an attacker can rebind.
     Listed(Vec<String>),
 }
 
-impl Names {
+impl AllowedHosts {
     /// Checks the `Host` header. The port is ignored, because a tunnel uses its own. A request
     /// without the header passes, because every browser sends it.
     pub fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
@@ -37,7 +37,7 @@ impl Names {
         }
         let what = format!(
             "hostname `{}` is not allowed for this daemon",
-            clipped(name)
+            truncate_input(name)
         );
         Err(Kind::UnknownHost.problem(what))
     }

@@ -9,22 +9,22 @@ use tokio::net::UnixStream;
 use tokio::process::Command;
 
 /// The login UID of a process that does not belong to a login session.
-const NOBODY: u32 = u32::MAX;
+const UNSET_LOGIN_UID: u32 = u32::MAX;
 
 /// Returns the peer's login name, or its UID if it has no name. Returns `None` for a root login or
 /// no login, where a name would add nothing to the host's identity.
-pub async fn logged_in(stream: &UnixStream) -> Option<String> {
+pub async fn login_name(stream: &UnixStream) -> Option<String> {
     let pid = stream.peer_cred().ok()?.pid()?;
     // procfs is served from memory, so this read does not block on a disk.
     let text = fs::read_to_string(format!("/proc/{pid}/loginuid")).ok()?;
     let user: u32 = text.trim().parse().ok()?;
-    if user == 0 || user == NOBODY {
+    if user == 0 || user == UNSET_LOGIN_UID {
         return None;
     }
-    let asked = Command::new("id")
+    let command = Command::new("id")
         .args(["-nu", "--", &user.to_string()])
         .output();
-    let answer = asked.await.ok().filter(|answer| answer.status.success());
-    let name = answer.and_then(|answer| String::from_utf8(answer.stdout).ok());
+    let output = command.await.ok().filter(|output| output.status.success());
+    let name = output.and_then(|output| String::from_utf8(output.stdout).ok());
     Some(name.map_or_else(|| user.to_string(), |name| name.trim().to_owned()))
 }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use aegis_updates_api::releases::Artifact;
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::origins::{in_archive, taken_by};
+use aegis_updates_core::plans::origins::{upload_url, with_archive_digest};
 use aegis_updates_core::plans::spec::Release;
-use aegis_updates_core::state_machine::commands::KeepUpload;
+use aegis_updates_core::state_machine::commands::RecordUpload;
 use aegis_updates_core::state_machine::request::check_url;
-use aegis_updates_host::binary::fetch::shared::BEHIND_ALL;
+use aegis_updates_host::binary::fetch::shared::OFFSET_PAST_END;
 use aegis_updates_host::binary::fetch::upload::Upload;
 use axum::body::Body;
 use axum::http::{Response, StatusCode, header};
@@ -19,22 +19,22 @@ use hyper::body::Body as _;
 use utoipa::ToSchema;
 
 use super::brought::release_version;
-use crate::http::call::{Call, clipped};
+use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 use crate::http::parameters::UPLOAD;
-use crate::http::route::{BYTES, Form, Named, RequestBody, Respond, routes};
+use crate::http::route::{BYTES, RequestBody, Respond, ResponseSpec, SchemaRef, routes};
 
 routes! {
-    PUT "/artifacts/{sha256}" Operator "Upload a binary, or an archive that contains one, to this member" keep, query(UPLOAD);
-    GET "/artifacts/{sha256}" Operator "Download a binary, or one byte range of it, from this member (also supports HEAD)" send, query(&[]);
+    PUT "/artifacts/{sha256}" Operator "Upload a binary, or an archive that contains one, to this member" upload_artifact, query(UPLOAD);
+    GET "/artifacts/{sha256}" Operator "Download a binary, or one byte range of it, from this member (also supports HEAD)" download_artifact, query(&[]);
 }
 
 /// The raw bytes of the file.
 #[derive(ToSchema)]
 #[schema(value_type = String, format = Binary)]
 #[allow(dead_code)]
-pub struct Program(Vec<u8>);
+pub struct BinaryFile(Vec<u8>);
 
 /// A request body that is streamed instead of being parsed as JSON.
 struct UploadBody(Upload);
@@ -42,8 +42,8 @@ struct UploadBody(Upload);
 impl RequestBody for UploadBody {
     const KIND: &'static str = BYTES;
 
-    fn described() -> Named {
-        Named::of::<Program>()
+    fn body_schema() -> SchemaRef {
+        SchemaRef::of::<BinaryFile>()
     }
 
     /// Wraps the body as a stream, so that the file is never buffered in memory.
@@ -59,69 +59,69 @@ impl RequestBody for UploadBody {
 }
 
 /// With a `version`, the cluster remembers it as that.
-async fn keep(call: Call, UploadBody(upload): UploadBody) -> Result<Artifact, Problem> {
+async fn upload_artifact(call: Call, UploadBody(upload): UploadBody) -> Result<Artifact, Problem> {
     let sha256 = digest(&call)?;
     let core = &call.api.core;
-    let binary_url = taken_by(&core.identity().node);
+    let binary_url = upload_url(&core.identity().node);
     let allowed = check_url(&call.read().await?.state, &binary_url).map_err(Problem::from);
     let version = call.query.text("version").map(release_version).transpose();
     let version = match allowed.and(version) {
         Ok(version) => version,
         Err(problem) => {
-            upload.pass_over().await;
+            upload.discard_body().await;
             return Err(problem);
         }
     };
-    let kept = core.keep_artifact(sha256, upload).await;
-    let program = kept.map_err(|why| Kind::ArtifactRefused.problem(why))?;
+    let stored = core.store_artifact(sha256, upload).await;
+    let binary_digest = stored.map_err(|why| Kind::ArtifactRefused.problem(why))?;
     if let Some(version) = version {
-        let url = if program == sha256 {
+        let url = if binary_digest == sha256 {
             binary_url.clone()
         } else {
-            in_archive(&binary_url, &sha256)
+            with_archive_digest(&binary_url, &sha256)
         };
-        let release = Release::plain(version, url, program);
-        call.submit(KeepUpload { release }).await?;
+        let release = Release::plain(version, url, binary_digest);
+        call.submit(RecordUpload { release }).await?;
     }
     Ok(Artifact {
         binary_url,
-        sha256: program,
+        sha256: binary_digest,
     })
 }
 
 fn digest(call: &Call) -> Result<Digest, Problem> {
     let text = call.param("sha256");
-    let malformed = |_| format!("`{}` is not a valid SHA-256 digest", clipped(text));
+    let malformed = |_| format!("`{}` is not a valid SHA-256 digest", truncate_input(text));
     let digest = text.parse().map_err(malformed);
     digest.map_err(|what| Kind::MalformedSha256.problem(what))
 }
 
 /// A streamed response with a file, or one byte range of it.
-struct Sent {
+struct Download {
     body: Body,
     size: u64,
     /// The requested byte range, or `None` for the whole file.
     part: Option<Range<u64>>,
 }
 
-impl Respond for Sent {
-    fn form() -> Form {
-        Form {
+impl Respond for Download {
+    fn response_spec() -> ResponseSpec {
+        ResponseSpec {
             statuses: &[200, 206],
-            kind: BYTES,
-            body: Named::of::<Program>(),
-            tagged: false,
+            media_type: BYTES,
+            body: SchemaRef::of::<BinaryFile>(),
+            has_etag: false,
         }
     }
 
     fn respond(self) -> Response<Body> {
         let Self { body, size, part } = self;
-        let answer = Response::builder()
+        let response = Response::builder()
             .header(header::CONTENT_TYPE, BYTES)
             .header(header::ACCEPT_RANGES, "bytes");
-        let answer = match part {
-            None => answer.header(header::CONTENT_LENGTH, size),
-            Some(Range { start, end }) => answer
+        let response = match part {
+            None => response.header(header::CONTENT_LENGTH, size),
+            Some(Range { start, end }) => response
                 .status(StatusCode::PARTIAL_CONTENT)
                 .header(header::CONTENT_LENGTH, end - start)
                 .header(
@@ -130,13 +130,17 @@ impl Respond for Sent {
                 ),
         };
         // The header values are plain ASCII, so building the response cannot fail.
-        answer.body(body).unwrap_or_default()
+        response.body(body).unwrap_or_default()
     }
 }
 
-async fn send(call: Call) -> Result<Sent, Problem> {
+async fn download_artifact(call: Call) -> Result<Download, Problem> {
     let sha256 = digest(&call)?;
-    let end = call.api.core.artifact(sha256, BEHIND_ALL).await;
+    let end = call
+        .api
+        .core
+        .read_artifact_chunk(sha256, OFFSET_PAST_END)
+        .await;
     let size = end.and_then(|end| end.size).ok_or_else(|| {
         let node = call.api.core.identity().node;
         Kind::NoArtifact.problem(format!(
@@ -144,8 +148,8 @@ async fn send(call: Call) -> Result<Sent, Problem> {
             sha256.short()
         ))
     })?;
-    let asked = call.headers.get(header::RANGE);
-    let part = asked.and_then(|asked| range(asked.to_str().ok()?, size));
+    let header_value = call.headers.get(header::RANGE);
+    let part = header_value.and_then(|header_value| parse_range(header_value.to_str().ok()?, size));
     if part.as_ref().is_some_and(Range::is_empty) {
         return Err(Kind::BeyondTheEnd.problem(format!(
             "the requested range is outside the file, which has {size} bytes"
@@ -157,7 +161,7 @@ async fn send(call: Call) -> Result<Sent, Problem> {
             if left.is_empty() {
                 return Ok(None);
             }
-            let piece = api.core.artifact(sha256, left.start).await;
+            let piece = api.core.read_artifact_chunk(sha256, left.start).await;
             let piece = piece.filter(|piece| !piece.bytes.is_empty());
             let mut bytes = piece
                 .ok_or("the binary was removed during the download")?
@@ -168,39 +172,41 @@ async fn send(call: Call) -> Result<Sent, Problem> {
         }
     });
     let body = Body::from_stream(pieces);
-    Ok(Sent { body, size, part })
+    Ok(Download { body, size, part })
 }
 
 /// Parses a `Range` header and clamps it to the file. The result is empty if the range is outside
 /// the file. Returns `None` if the header is not a single byte range, in which case it is ignored
 /// (RFC 9110, section 14.2).
-fn range(asked: &str, size: u64) -> Option<Range<u64>> {
-    Some(match asked.strip_prefix("bytes=")?.split_once('-')? {
-        ("", count) => size.saturating_sub(count.parse().ok()?)..size,
-        (first, "") => first.parse().ok()?..size,
-        (first, last) => {
-            let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
-            (first <= last).then_some(first..size.min(last.saturating_add(1)))?
-        }
-    })
+fn parse_range(header_value: &str, size: u64) -> Option<Range<u64>> {
+    Some(
+        match header_value.strip_prefix("bytes=")?.split_once('-')? {
+            ("", count) => size.saturating_sub(count.parse().ok()?)..size,
+            (first, "") => first.parse().ok()?..size,
+            (first, last) => {
+                let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
+                (first <= last).then_some(first..size.min(last.saturating_add(1)))?
+            }
+        },
+    )
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_range_is_cut_to_the_file_or_passed_over() {
-        let of = |asked: &str| super::range(&format!("bytes={asked}"), 10);
+    fn range_is_clamped_to_file_or_ignored() {
+        let of = |header_value: &str| super::parse_range(&format!("bytes={header_value}"), 10);
         let found = ["2-4", "2-", "-3", "-99", "8-99"].map(of);
         assert_eq!(found, [2..5, 2..10, 7..10, 0..10, 8..10].map(Some));
         assert!(
             ["10-", "-0", "11-12"]
                 .iter()
-                .all(|asked| of(asked).unwrap().is_empty())
+                .all(|header_value| of(header_value).unwrap().is_empty())
         );
         assert!(
             ["4-2", "1-2,4-5", "x", "-"]
                 .iter()
-                .all(|asked| of(asked).is_none())
+                .all(|header_value| of(header_value).is_none())
         );
     }
 }

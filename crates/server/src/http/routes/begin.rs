@@ -5,7 +5,7 @@
 //! written.
 
 use aegis_updates_api::plan::Plan;
-use aegis_updates_api::plans::{CreatePlan, PlanWritten};
+use aegis_updates_api::plans::{CreatePlan, PlanWriteResponse};
 use aegis_updates_api::texts::Lifetime;
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::plans::plan::{Direction, Status};
@@ -18,20 +18,20 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::create::{self, Asked};
-use super::seed::{created, written};
+use super::create::{self, ValidatedPlan};
+use super::seed::{create_plan, read_back_plan};
 use crate::http::call::{Call, node_name};
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
-use crate::http::route::{New, routes};
+use crate::http::route::{Created, routes};
 
 /// The new plan. It stays `Pending` if it needs approvals or the plan that it supersedes has not
 /// ended yet. The client then starts it with `POST /execute`.
-type Begun = New<201, PlanWritten>;
+type StartedPlan = Created<201, PlanWriteResponse>;
 
 routes! {
     POST "/nodes/{node}/drain" Operator "Drain a node for host maintenance" drain;
-    POST "/plans/{id}/continue" Operator "Continue an ended update on the remaining nodes (execute the new plan if it is Pending)" go_on;
+    POST "/plans/{id}/continue" Operator "Continue an ended update on the remaining nodes (execute the new plan if it is Pending)" continue_plan;
     POST "/plans/{id}/supersede" Operator "Replace a plan with a roll of another release (execute the new plan if it is Pending)" supersede;
     POST "/scopes/{scope}/cutovers" Operator "Roll a release to a scope's nodes (execute the new plan if it is Pending)" cut_over;
 }
@@ -46,27 +46,27 @@ struct Drain {
     strategy: Option<Value>,
 }
 
-async fn drain(call: Call, Drain { ttl, strategy }: Drain) -> Result<Begun, Problem> {
+async fn drain(call: Call, Drain { ttl, strategy }: Drain) -> Result<StartedPlan, Problem> {
     let body = CreatePlan {
         nodes: Some(vec![call.node()?.to_string()]),
         ttl: Some(ttl),
         strategy,
         ..CreatePlan::of(spec::Kind::Drain)
     };
-    begin(&call, body, None).await
+    start_plan(&call, body, None).await
 }
 
-async fn go_on(call: Call) -> Result<Begun, Problem> {
+async fn continue_plan(call: Call) -> Result<StartedPlan, Problem> {
     let (id, state) = (call.plan()?, call.read().await?.state);
     let plan = state.plan(id)?;
     if !(plan.is_update() && plan.status.is_final()) {
         let help = "only an update that has ended can be continued; to resume a paused plan, run `aegis-updates plan resume PLAN`";
         return Err(wrong_status(plan, "continue").help(help));
     }
-    begin(&call, CreatePlan::again(Plan::of(plan, &state)), None).await
+    start_plan(&call, CreatePlan::continuing(Plan::of(plan, &state)), None).await
 }
 
-async fn supersede(call: Call, body: CreatePlan) -> Result<Begun, Problem> {
+async fn supersede(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem> {
     let (id, state) = (call.plan()?, call.read().await?.state);
     let plan = state.plan(id)?;
     let goes_forward = match plan.status {
@@ -74,46 +74,54 @@ async fn supersede(call: Call, body: CreatePlan) -> Result<Begun, Problem> {
         _ => matches!(plan.status, Status::Pending | Status::InProgress),
     };
     // A drain cannot be superseded, because an operator may still be working on the host.
-    let can_be = goes_forward && plan.kind != spec::Kind::Drain;
-    if !can_be && !is_repeated(&call, &state) {
+    let can_supersede = goes_forward && plan.kind != spec::Kind::Drain;
+    if !can_supersede && !is_repeated(&call, &state) {
         return Err(wrong_status(plan, "be superseded"));
     }
-    begin(&call, body.in_place_of(&Plan::of(plan, &state)), Some(id)).await
+    start_plan(&call, body.superseding(&Plan::of(plan, &state)), Some(id)).await
 }
 
-async fn cut_over(call: Call, body: CreatePlan) -> Result<Begun, Problem> {
+async fn cut_over(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem> {
     if body.nodes.is_some() || body.scope.is_some() {
         let what = "`nodes` and `scope` are not allowed here, because the path selects the nodes";
         return Err(Kind::MalformedBody.problem(what));
     }
     let scope = Some(node_name(call.param("scope"))?);
-    begin(&call, CreatePlan { scope, ..body }, None).await
+    start_plan(&call, CreatePlan { scope, ..body }, None).await
 }
 
 /// Creates and executes a plan, cancelling the plan that it supersedes, if any.
 ///
 /// The request's idempotency key applies to the creation. A retry therefore finds the same plan and
 /// performs the remaining steps.
-async fn begin(call: &Call, body: CreatePlan, instead: Option<PlanId>) -> Result<Begun, Problem> {
-    let asked = create::asked(call, body).await?;
+async fn start_plan(
+    call: &Call,
+    body: CreatePlan,
+    superseded: Option<PlanId>,
+) -> Result<StartedPlan, Problem> {
+    let request = create::validate(call, body).await?;
     let is_new = !is_repeated(call, &call.read().await?.state);
     if is_new {
-        check(call, &asked, instead).await?;
+        check_preview(call, &request, superseded).await?;
     }
-    let plan = created(call, asked).await?;
+    let plan = create_plan(call, request).await?;
     if call.read().await?.state.plan(plan)?.status == Status::Pending {
-        execute(call, plan, instead).await?;
+        execute(call, plan, superseded).await?;
     }
-    let body = written(call, plan).await;
-    Ok(New { is_new, body })
+    let body = read_back_plan(call, plan).await;
+    Ok(Created { is_new, body })
 }
 
 /// Previews the plan, and fails if it would be rejected or a node cannot fetch its release. A
 /// conflict with the superseded plan is expected and ignored.
-async fn check(call: &Call, asked: &Asked, instead: Option<PlanId>) -> Result<(), Problem> {
-    let preview = call.api.core.preview(asked.spec.clone()).await?;
+async fn check_preview(
+    call: &Call,
+    request: &ValidatedPlan,
+    superseded: Option<PlanId>,
+) -> Result<(), Problem> {
+    let preview = call.api.core.preview(request.spec.clone()).await?;
     match preview.refused {
-        Some(Refusal::PlanLive { plan }) if Some(plan) == instead => {}
+        Some(Refusal::PlanLive { plan }) if Some(plan) == superseded => {}
         Some(refusal) => return Err(refusal.into()),
         None => {}
     }
@@ -126,10 +134,10 @@ async fn check(call: &Call, asked: &Asked, instead: Option<PlanId>) -> Result<()
 
 /// Executes the new plan. If that is rejected despite the preview, for example because another
 /// operator started a plan first, cancels the new plan so that it is not left pending.
-async fn execute(call: &Call, plan: PlanId, instead: Option<PlanId>) -> Result<(), Problem> {
+async fn execute(call: &Call, plan: PlanId, superseded: Option<PlanId>) -> Result<(), Problem> {
     let executed = async {
-        if let Some(plan) = instead {
-            call.submit_beside(CancelPlan { plan }).await?;
+        if let Some(plan) = superseded {
+            call.submit_unkeyed(CancelPlan { plan }).await?;
         }
         let execute = ExecutePlan {
             plan,
@@ -138,17 +146,17 @@ async fn execute(call: &Call, plan: PlanId, instead: Option<PlanId>) -> Result<(
             revision: Some(1),
             basis: None,
         };
-        call.submit_beside(execute).await
+        call.submit_unkeyed(execute).await
     };
     let Err(problem) = executed.await else {
         return Ok(());
     };
     match problem.body.code.as_str() {
         "not_approved" | "revision_mismatch" => Ok(()),
-        "plan_live" if instead.is_some() => Ok(()),
+        "plan_live" if superseded.is_some() => Ok(()),
         _ if problem.retry_after_s.is_some() => Err(problem),
         _ => call
-            .submit_beside(CancelPlan { plan })
+            .submit_unkeyed(CancelPlan { plan })
             .await
             .and(Err(problem)),
     }
@@ -161,5 +169,5 @@ fn is_repeated(call: &Call, state: &State) -> bool {
 }
 
 fn wrong_status(plan: &plan::Plan, event: &str) -> Problem {
-    aegis_updates_core::state_machine::edges::wrong(plan.id, &plan.status, event).into()
+    aegis_updates_core::state_machine::edges::wrong_status(plan.id, &plan.status, event).into()
 }

@@ -1,12 +1,12 @@
 //! Routes for the value cache. Each member stores its own values, and invalidations are replicated
 //! to all members.
 
-use aegis_updates_api::Done;
-use aegis_updates_api::cache::{Cached, Invalidate, Keep};
+use aegis_updates_api::WriteOutcome;
+use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue};
 use aegis_updates_core::base::limits::CACHE_KEY_LENGTH_MAX;
 use aegis_updates_core::state_machine::commands::InvalidateCache;
 
-use crate::http::call::{Call, clipped};
+use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 use crate::http::route::routes;
@@ -19,12 +19,12 @@ routes! {
 
 /// Reads a value. The invalidation floor comes from a linearizable read by default, because a
 /// partitioned member would miss invalidations and serve a stale value.
-async fn get(call: Call) -> Result<Cached, Problem> {
+async fn get(call: Call) -> Result<CachedValue, Problem> {
     let key = key(call.param("key"))?;
     let floor = call.read().await?.state.cache_floor(&key);
     let cache = &call.api.cache;
     let (value, epoch) = cache.get(&key, floor).unzip();
-    Ok(Cached {
+    Ok(CachedValue {
         key,
         value: value.map(Into::into),
         epoch,
@@ -34,16 +34,16 @@ async fn get(call: Call) -> Result<Cached, Problem> {
 }
 
 /// Stores a value, unless its epoch has already been invalidated.
-async fn put(call: Call, body: Keep) -> Result<Done, Problem> {
+async fn put(call: Call, body: PutCacheValue) -> Result<WriteOutcome, Problem> {
     let key = key(call.param("key"))?;
     let floor = call.read().await?.state.cache_floor(&key);
-    let counts = body.epoch >= floor;
+    let is_current = body.epoch >= floor;
     let value = body.value.as_bytes().to_vec();
-    let changed = counts && call.api.cache.set(key, value, body.epoch);
-    Ok(Done { changed })
+    let changed = is_current && call.api.cache.set(key, value, body.epoch);
+    Ok(WriteOutcome { changed })
 }
 
-async fn invalidate(call: Call, body: Invalidate) -> Result<Done, Problem> {
+async fn invalidate(call: Call, body: Invalidate) -> Result<WriteOutcome, Problem> {
     let keys = body.keys.iter().map(|text| key(text));
     let command = InvalidateCache {
         keys: keys.collect::<Result<_, _>>()?,
@@ -54,15 +54,18 @@ async fn invalidate(call: Call, body: Invalidate) -> Result<Done, Problem> {
 
 fn key(text: &str) -> Result<String, Problem> {
     let is_printable = |byte: u8| matches!(byte, b' '..=b'~');
-    let begins = text
+    let starts_alphanumeric = text
         .bytes()
         .next()
         .is_some_and(|byte| byte.is_ascii_alphanumeric());
-    if begins && text.len() <= CACHE_KEY_LENGTH_MAX && text.bytes().all(is_printable) {
+    if starts_alphanumeric && text.len() <= CACHE_KEY_LENGTH_MAX && text.bytes().all(is_printable) {
         Ok(text.to_owned())
     } else {
         Err(Kind::MalformedParameter
-            .problem(format!("`{}` is not a valid cache key", clipped(text)))
+            .problem(format!(
+                "`{}` is not a valid cache key",
+                truncate_input(text)
+            ))
             .help("use up to 255 printable ASCII characters, starting with a letter or digit"))
     }
 }

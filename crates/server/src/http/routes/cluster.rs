@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_api::Done;
+use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cluster::{
-    Cluster, Finalize, Finalized, ReplaceCa, Set, StateDigest, Transfer,
+    Cluster, Finalize, Finalized, ReplaceCa, SettingsRequest, StateDigest, TransferLeaderRequest,
 };
-use aegis_updates_api::summary::{Seen, Summary};
+use aegis_updates_api::summary::{Summary, SummaryInputs};
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
 use aegis_updates_core::decision::waiting;
@@ -49,7 +49,7 @@ async fn show(call: Call) -> Result<Cluster, Problem> {
 /// Returns the progress of a CA rotation. It is taken from the leader's wait reasons, because only
 /// the leader knows how far each member is.
 async fn replacing_ca(call: &Call) -> Option<String> {
-    let waits = call.in_time(call.api.core.explain()).await?.ok()?;
+    let waits = call.before_deadline(call.api.core.explain()).await?.ok()?;
     let mut waits = waits.into_iter();
     let wait = waits.find(|wait| wait.code == REPLACING_CA)?;
     Some(wait.detail)
@@ -61,27 +61,30 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
     let consensus = core.consensus();
     // A leader that has lost its majority still considers itself leader for a while, so also check
     // when a quorum last acknowledged it.
-    let heard = consensus.quorum_ack_age_ms;
-    let is_heard = heard.is_none_or(|age_ms| age_ms <= HEALTH_AGE_MAX.0);
+    let quorum_ack_age = consensus.quorum_ack_age_ms;
+    let has_quorum = quorum_ack_age.is_none_or(|age_ms| age_ms <= HEALTH_AGE_MAX.0);
     let identity = core.identity();
-    let has_leader = consensus.outdated || consensus.leader.is_some() && is_heard;
+    let has_leader = consensus.outdated || consensus.leader.is_some() && has_quorum;
     let waits = match has_leader {
         // This member's store was replaced by an older copy. The leader would only report it as
         // unreachable.
         true if consensus.outdated => Some(vec![waiting::outdated(&identity.node)]),
-        true => call.in_time(core.explain()).await.and_then(Result::ok),
+        true => call
+            .before_deadline(core.explain())
+            .await
+            .and_then(Result::ok),
         false => None,
     };
-    let seen = Seen {
+    let inputs = SummaryInputs {
         cluster: identity.cluster,
         // Without a leader, this queries each host directly, for at most a second.
         hosts: core.hosts().await,
         waits: waits.unwrap_or_default(),
         has_leader,
-        lost: consensus.lost,
+        peer_error: consensus.lost,
         wall_ms: core.wall_ms(),
     };
-    Ok(Summary::of(&reading, seen))
+    Ok(Summary::of(&reading, inputs))
 }
 
 /// Raises the cluster version permanently. Daemons that do not support the new version can no
@@ -92,7 +95,7 @@ async fn finalize(call: Call, body: Finalize) -> Result<Finalized, Problem> {
         // The leader fills this in, because only it knows what every member supports.
         supported: BTreeMap::new(),
     };
-    let Done { changed } = call.submit(raise).await?.into();
+    let WriteOutcome { changed } = call.submit(raise).await?.into();
     let (reading, _) = call.read_back().await?;
     Ok(Finalized {
         changed,
@@ -100,7 +103,7 @@ async fn finalize(call: Call, body: Finalize) -> Result<Finalized, Problem> {
     })
 }
 
-async fn set(call: Call, body: Set) -> Result<Done, Problem> {
+async fn set(call: Call, body: SettingsRequest) -> Result<WriteOutcome, Problem> {
     let change = ChangeSettings {
         url_allow: body.url_allow,
         release_source: body.release_source,
@@ -111,7 +114,7 @@ async fn set(call: Call, body: Set) -> Result<Done, Problem> {
     Ok(call.submit(change).await?.into())
 }
 
-async fn replace_ca(call: Call, body: ReplaceCa) -> Result<Done, Problem> {
+async fn replace_ca(call: Call, body: ReplaceCa) -> Result<WriteOutcome, Problem> {
     let (core, actor) = (&call.api.core, call.principal.clone());
     let in_the_clear =
         !matches!(actor, Principal::Host { .. }) && core.identity().insecure_plaintext;
@@ -120,11 +123,11 @@ async fn replace_ca(call: Call, body: ReplaceCa) -> Result<Done, Problem> {
         return Err(Refusal::CaNotReplaced { why }.into());
     }
     let given = body.ca.map(|own| (own.certificate, own.key));
-    let begun = core.replace_ca(actor, call.reason.clone(), given);
-    Ok(begun.await?.into())
+    let started = core.rotate_ca(actor, call.reason.clone(), given);
+    Ok(started.await?.into())
 }
 
-async fn transfer(call: Call, body: Transfer) -> Result<Done, Problem> {
+async fn transfer(call: Call, body: TransferLeaderRequest) -> Result<WriteOutcome, Problem> {
     let to = node_name(&body.to)?;
     let (core, actor) = (&call.api.core, call.principal.clone());
     let transferred = core.transfer_leader(actor, call.reason.clone(), to);

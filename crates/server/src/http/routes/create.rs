@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::text::few;
+use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::plans::data_policy::DataPolicy;
 use aegis_updates_core::plans::spec as plans;
@@ -19,15 +19,15 @@ use aegis_updates_core::state_machine::state::State;
 
 use super::brought::release;
 use super::strategy::strategy;
-use crate::http::call::{Call, duration, named_nodes, within};
+use crate::http::call::{Call, check_duration_range, duration, parse_node_names};
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 
 /// The longest drain. A node that is out for longer should be removed from the cluster instead.
-pub const LONGEST_DRAIN: Millis = Millis::seconds(7 * 24 * 3_600);
+pub const DRAIN_MAX: Millis = Millis::seconds(7 * 24 * 3_600);
 
 /// A validated request to create a plan.
-pub struct Asked {
+pub struct ValidatedPlan {
     pub spec: Spec,
     /// The repository metadata that hosts need to verify the release. Set only if it is newer than
     /// the copy in the cluster state.
@@ -35,14 +35,14 @@ pub struct Asked {
 }
 
 /// Validates the request, and resolves its release, nodes and strategy.
-pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
+pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Problem> {
     let (release, metadata) = match body.kind {
         plans::Kind::Update => {
             let (release, metadata) = release(call, &body).await?;
             (Some(release), metadata)
         }
         plans::Kind::Restart | plans::Kind::Drain => {
-            brings_nothing(&body)?;
+            check_no_release(&body)?;
             (None, None)
         }
         plans::Kind::Rollback => {
@@ -58,7 +58,7 @@ pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
         return Err(Kind::MalformedBody
             .problem("`rehearse_only` requires an update or a restart, and cannot be combined with `skip_rehearsal`"));
     }
-    let nodes = chosen(call, &body).await?;
+    let nodes = select_nodes(call, &body).await?;
     let mut strategy = match body.strategy {
         Some(given) => strategy(call, given).await?,
         None => Strategy::default(),
@@ -79,7 +79,7 @@ pub async fn asked(call: &Call, body: CreatePlan) -> Result<Asked, Problem> {
         let state = call.read().await?.state;
         release.irreversible |= no_return::is_inherited(&state, release, spec.nodes.as_ref());
     }
-    Ok(Asked { spec, metadata })
+    Ok(ValidatedPlan { spec, metadata })
 }
 
 /// Builds the plan's data policy. Before cluster version 2 there are no data checks to accept or
@@ -108,7 +108,7 @@ fn drain(body: &CreatePlan) -> Result<Option<Millis>, Problem> {
             if body.nodes.as_ref().is_none_or(|nodes| nodes.len() != 1) {
                 return malformed("a drain requires exactly one node in `nodes`");
             }
-            within(duration(ttl)?, LONGEST_DRAIN).map(Some)
+            check_duration_range(duration(ttl)?, DRAIN_MAX).map(Some)
         }
         (plans::Kind::Drain, None) => malformed("`ttl` is required for a drain"),
         (_, Some(_)) => malformed("`ttl` is only valid for a drain"),
@@ -118,9 +118,10 @@ fn drain(body: &CreatePlan) -> Result<Option<Millis>, Problem> {
 
 /// Rejects release fields in a restart or drain. Ignoring them would let the caller think that the
 /// release is being rolled.
-fn brings_nothing(body: &CreatePlan) -> Result<(), Problem> {
-    let names_one = body.version.is_some() || body.binary_url.is_some() || body.sha256.is_some();
-    if names_one || body.back_up_data || body.irreversible {
+fn check_no_release(body: &CreatePlan) -> Result<(), Problem> {
+    let has_release_fields =
+        body.version.is_some() || body.binary_url.is_some() || body.sha256.is_some();
+    if has_release_fields || body.back_up_data || body.irreversible {
         let what = "`version`, `binary_url`, `sha256`, `back_up_data` and `irreversible` are only valid for an update";
         Err(Kind::MalformedBody.problem(what))
     } else {
@@ -129,10 +130,13 @@ fn brings_nothing(body: &CreatePlan) -> Result<(), Problem> {
 }
 
 /// Resolves the request's `scope`, `nodes` and `labels` to node names. `None` means all nodes.
-async fn chosen(call: &Call, body: &CreatePlan) -> Result<Option<BTreeSet<NodeName>>, Problem> {
+async fn select_nodes(
+    call: &Call,
+    body: &CreatePlan,
+) -> Result<Option<BTreeSet<NodeName>>, Problem> {
     let named = match &body.scope {
         Some(scope) => Some(nodes_of(&call.read().await?.state, scope)?),
-        None => body.nodes.as_deref().map(named_nodes).transpose()?,
+        None => body.nodes.as_deref().map(parse_node_names).transpose()?,
     };
     if body.labels.is_empty() {
         return Ok(named);
@@ -152,7 +156,7 @@ async fn chosen(call: &Call, body: &CreatePlan) -> Result<Option<BTreeSet<NodeNa
         } else {
             " among the selected nodes"
         };
-        let labels = format!("{}{among}", few(&labels));
+        let labels = format!("{}{among}", format_names(&labels));
         return Err(Refusal::NoneLabelled { labels }.into());
     }
     Ok(Some(labelled))

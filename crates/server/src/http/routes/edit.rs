@@ -1,35 +1,35 @@
 //! Routes that edit a plan's timeouts or release source, and list its edits.
 
 use aegis_updates_api::plans as api;
-use aegis_updates_api::plans::{CreatePlan, Edit, PlanWritten, Revisions};
+use aegis_updates_api::plans::{CreatePlan, Edit, PlanWriteResponse, Revisions};
 use aegis_updates_api::when::rfc3339;
-use aegis_updates_core::plans::origins::{archive_at, in_archive};
+use aegis_updates_core::plans::origins::{archive_digest, with_archive_digest};
 use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::spec;
 use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
-use aegis_updates_core::state_machine::commands::{EditPlan, KeepMetadata};
+use aegis_updates_core::state_machine::commands::{EditPlan, UpdateMetadata};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::request::check_url;
 
 use super::brought;
-use super::seed::written;
-use super::strategy::changed;
+use super::seed::read_back_plan;
+use super::strategy::merge_deadlines;
 use crate::http::call::Call;
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 use crate::http::route::routes;
 
 routes! {
-    PATCH "/plans/{id}" Operator "Edit a plan's timeouts or release source" edit, revised();
+    PATCH "/plans/{id}" Operator "Edit a plan's timeouts or release source" edit, accepts_if_match();
     GET "/plans/{id}/revisions" Viewer "List a plan's edits" revisions;
 }
 
-async fn edit(call: Call, body: api::EditPlan) -> Result<PlanWritten, Problem> {
-    let (id, asked) = (call.plan()?, call.if_match()?);
+async fn edit(call: Call, body: api::EditPlan) -> Result<PlanWriteResponse, Problem> {
+    let (id, expected_revision) = (call.plan()?, call.if_match()?);
     let plan = call.read().await?.state.plan(id)?.clone();
     let deadlines = match body.deadlines {
-        Some(given) => changed(&plan.strategy.deadlines, given)?,
+        Some(given) => merge_deadlines(&plan.strategy.deadlines, given)?,
         None => plan.strategy.deadlines.clone(),
     };
     let source = match (body.binary_url, body.sha256) {
@@ -42,10 +42,10 @@ async fn edit(call: Call, body: api::EditPlan) -> Result<PlanWritten, Problem> {
         source,
         // Omitted fields were filled in from the plan read above. Require that revision, so that
         // this edit cannot undo a concurrent one.
-        revision: asked.or(Some(plan.revision)),
+        revision: expected_revision.or(Some(plan.revision)),
     };
     call.submit(command).await?;
-    Ok(written(&call, id).await)
+    Ok(read_back_plan(&call, id).await)
 }
 
 /// Resolves the plan's new URL and digest, and checks that hosts can fetch from a changed URL.
@@ -55,80 +55,80 @@ async fn source(
     url: Option<String>,
     sha256: Option<String>,
 ) -> Result<Source, Problem> {
-    let was = plan.release.as_ref();
-    let was = was.ok_or(Refusal::NothingFetched { plan: plan.id })?;
-    let archive = archive_at(&was.url);
+    let old = plan.release.as_ref();
+    let old = old.ok_or(Refusal::NothingFetched { plan: plan.id })?;
+    let archive = archive_digest(&old.url);
     let url = match url {
         Some(url) => brought::url(&url)?,
-        None => was.url.split('#').next().unwrap_or_default().to_owned(),
+        None => old.url.split('#').next().unwrap_or_default().to_owned(),
     };
     let given = sha256.as_deref().map(brought::sha256).transpose()?;
-    let is = match given.filter(|given| *given != was.sha256 && Some(*given) != archive) {
-        Some(other) => other_file(call, was, url, other.to_string()).await?,
+    let new = match given.filter(|given| *given != old.sha256 && Some(*given) != archive) {
+        Some(other) => resolve_other_file(call, old, url, other.to_string()).await?,
         None => Release {
-            url: archive.map_or(url.clone(), |archive| in_archive(&url, &archive)),
-            ..was.clone()
+            url: archive.map_or(url.clone(), |archive| with_archive_digest(&url, &archive)),
+            ..old.clone()
         },
     };
-    if is.url != was.url && !plan.status.is_final() {
-        check_reached(call, plan, &is).await?;
+    if new.url != old.url && !plan.status.is_final() {
+        check_fetchable(call, plan, &new).await?;
     }
-    let Release { url, sha256, .. } = is;
+    let Release { url, sha256, .. } = new;
     Ok(Source { url, sha256 })
 }
 
 /// Resolves a file with a different digest, applying the same checks as for a new plan.
-async fn other_file(
+async fn resolve_other_file(
     call: &Call,
-    was: &Release,
+    old: &Release,
     url: String,
     sha256: String,
 ) -> Result<Release, Problem> {
     let body = CreatePlan {
-        version: Some(was.version.to_string()),
+        version: Some(old.version.to_string()),
         binary_url: Some(url),
         sha256: Some(sha256),
-        back_up_data: was.back_up_data,
-        irreversible: was.irreversible,
+        back_up_data: old.back_up_data,
+        irreversible: old.irreversible,
         ..CreatePlan::of(spec::Kind::Update)
     };
-    let (is, metadata) = brought::release(call, &body).await?;
+    let (new, metadata) = brought::release(call, &body).await?;
     let as_planned = Release {
-        url: is.url.clone(),
-        sha256: is.sha256,
-        ..was.clone()
+        url: new.url.clone(),
+        sha256: new.sha256,
+        ..old.clone()
     };
-    if is != as_planned {
+    if new != as_planned {
         let what =
             "the signed metadata of this file requires different roll options than the plan has";
         let help = format!(
             "cancel the plan, then run `aegis-updates roll {}`",
-            is.version
+            new.version
         );
         return Err(Kind::ReleaseRefused.problem(what).help(help));
     }
     if let Some(metadata) = metadata {
-        call.submit_beside(KeepMetadata { metadata }).await?;
+        call.submit_unkeyed(UpdateMetadata { metadata }).await?;
     }
-    Ok(is)
+    Ok(new)
 }
 
 /// Rejects a URL that no reachable host can fetch. Otherwise a typo would fail the plan that the
 /// edit was meant to rescue.
-async fn check_reached(call: &Call, plan: &Plan, release: &Release) -> Result<(), Problem> {
+async fn check_fetchable(call: &Call, plan: &Plan, release: &Release) -> Result<(), Problem> {
     check_url(&call.read().await?.state, &release.url)?;
     let spec = Spec {
         release: Some(release.clone()),
         drain_ms: None,
-        nodes: plan.asked_nodes.clone(),
+        nodes: plan.requested_nodes.clone(),
         strategy: plan.strategy.clone(),
         data: plan.data.clone().unwrap_or_default(),
     };
     let waves = call.api.core.preview(spec).await?.waves;
     // Ignore unreachable hosts, which reported neither success nor failure.
     let nodes = waves.into_iter().flatten();
-    let looked = nodes.filter(|node| node.disk_free_bytes.is_some());
-    let errors: Option<Vec<String>> = looked.map(|node| node.artifact_error).collect();
+    let reachable = nodes.filter(|node| node.disk_free_bytes.is_some());
+    let errors: Option<Vec<String>> = reachable.map(|node| node.artifact_error).collect();
     match errors.as_deref() {
         Some([why, ..]) => Err(Kind::ArtifactRefused
             .problem(format!(

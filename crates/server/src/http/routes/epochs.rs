@@ -3,7 +3,7 @@
 //! The identity epoch ends when a member, an administrator or the trusted root changes. The
 //! snapshot epoch ends with each state snapshot.
 
-use aegis_updates_api::Done;
+use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::epochs::{Advance, Epochs, ReplaceAdmin};
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::token::{Permission, Token};
@@ -44,14 +44,14 @@ fn administrators(state: &State) -> Vec<String> {
     tokens.map(|token| token.id.clone()).collect()
 }
 
-async fn advance(call: Call, body: Advance) -> Result<Done, Problem> {
+async fn advance(call: Call, body: Advance) -> Result<WriteOutcome, Problem> {
     let Advance { from } = body;
     Ok(call.submit(commands::AdvanceEpoch { from }).await?.into())
 }
 
 /// Replaces an administrator. The approvers' signatures authorize this, so any viewer may submit
 /// it.
-async fn replace(call: Call, body: ReplaceAdmin) -> Result<Done, Problem> {
+async fn replace(call: Call, body: ReplaceAdmin) -> Result<WriteOutcome, Problem> {
     let ReplaceAdmin {
         old,
         new,

@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_api::journal::{Event, Place};
+use aegis_updates_api::journal::{Event, JournalCursor};
 use aegis_updates_api::member::{Consistency, Order};
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
@@ -27,13 +27,13 @@ use tokio::time::{Instant, timeout_at};
 use super::journal::family;
 use super::session;
 use crate::control::watcher::Watcher;
-use crate::http::api::{Api, WATCHERS_MAX};
+use crate::http::api::{ApiState, WATCHERS_MAX};
 use crate::http::call::Call;
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 use crate::http::middleware::auth;
 use crate::http::parameters::FAMILY;
-use crate::http::route::{EVENTS, Form, Named, Respond, routes};
+use crate::http::route::{EVENTS, Respond, ResponseSpec, SchemaRef, routes};
 
 /// The number of records to read at a time.
 const PAGE: usize = 256;
@@ -47,11 +47,11 @@ routes! {
     GET "/cache/events" Viewer "Stream cache invalidations" follow_cache, query(&[]);
 }
 
-struct Events(Follower);
+struct Events(EventStream);
 
 /// The state of one open event stream.
-struct Follower {
-    api: Arc<Api>,
+struct EventStream {
+    api: Arc<ApiState>,
     principal: Principal,
     /// The hash of the session cookie, if a browser opened the stream.
     cookie: Option<Digest>,
@@ -64,7 +64,7 @@ struct Follower {
     ready: VecDeque<Event>,
     ended: bool,
     /// When anything was last sent to the client.
-    said: Instant,
+    last_sent: Instant,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -109,9 +109,9 @@ fn events(
             ))
             .retry_after(5)
     })?;
-    Ok(Events(Follower {
-        applied: call.api.core.applied(),
-        cookie: session::of(&call.headers),
+    Ok(Events(EventStream {
+        applied: call.api.core.watch_applied(),
+        cookie: session::authenticating_cookie(&call.headers),
         api: call.api,
         principal: call.principal,
         plan,
@@ -119,25 +119,25 @@ fn events(
         after: last.or_else(|| Some((before?, u32::MAX))),
         ready: VecDeque::new(),
         ended: false,
-        said: Instant::now(),
+        last_sent: Instant::now(),
         _permit: permit,
     }))
 }
 
 impl Respond for Events {
-    fn form() -> Form {
-        Form {
+    fn response_spec() -> ResponseSpec {
+        ResponseSpec {
             statuses: &[200],
-            kind: EVENTS,
-            body: Named::of::<Event>(),
-            tagged: false,
+            media_type: EVENTS,
+            body: SchemaRef::of::<Event>(),
+            has_etag: false,
         }
     }
 
     fn respond(self) -> Response<Body> {
-        let events = stream::unfold(self.0, |mut follower| async move {
-            let event = follower.next().await?;
-            Some((Ok::<_, Infallible>(event), follower))
+        let events = stream::unfold(self.0, |mut event_stream| async move {
+            let event = event_stream.next().await?;
+            Some((Ok::<_, Infallible>(event), event_stream))
         });
         let mut response = Response::new(Body::from_stream(events));
         let headers = response.headers_mut();
@@ -148,25 +148,25 @@ impl Respond for Events {
     }
 }
 
-impl Follower {
+impl EventStream {
     /// Returns the next event or keep-alive. Returns `None` to end the stream when the plan has
     /// ended and all its records were sent, the member is shutting down, or the caller's token or
     /// session is no longer valid.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             if let Some(event) = self.ready.pop_front() {
-                self.said = Instant::now();
+                self.last_sent = Instant::now();
                 return Some(Bytes::from(event.to_string()));
             }
             if self.ended {
                 return None;
             }
-            if self.read_on().await? && self.ready.is_empty() {
-                match timeout_at(self.said + KEEP_ALIVE, self.applied.changed()).await {
+            if self.read_page().await? && self.ready.is_empty() {
+                match timeout_at(self.last_sent + KEEP_ALIVE, self.applied.changed()).await {
                     Ok(Ok(())) => {}
                     Ok(Err(_)) => return None,
                     Err(_) => {
-                        self.said = Instant::now();
+                        self.last_sent = Instant::now();
                         return Some(Bytes::from_static(b": keep-alive\n\n"));
                     }
                 }
@@ -179,7 +179,7 @@ impl Follower {
     ///
     /// The state is dropped before every wait. It is copy-on-write, so holding it would make the
     /// next log entry copy it.
-    async fn read_on(&mut self) -> Option<bool> {
+    async fn read_page(&mut self) -> Option<bool> {
         let core = Arc::clone(&self.api.core);
         if let Some(cookie) = &self.cookie {
             self.api.sessions.token(cookie, core.wall_ms())?;
@@ -188,7 +188,7 @@ impl Follower {
         // cannot be missed.
         let ended = {
             let state = core.read(Consistency::Local).await.ok()?.state;
-            auth::still_good(&self.principal, &state, core.wall_ms())?;
+            auth::check_still_valid(&self.principal, &state, core.wall_ms())?;
             match self.plan {
                 Some(id) => {
                     let status = &state.plans.get(&id)?.status;
@@ -204,7 +204,7 @@ impl Follower {
             let plan = self.plan.and_then(|id| state.plans.get(&id));
             let sent = records.iter().map(Arc::as_ref);
             let sent = sent.filter(|record| match plan {
-                Some(plan) => concerns(record, plan),
+                Some(plan) => belongs_to_plan(record, plan),
                 None => self
                     .family
                     .is_none_or(|family| Family::of(&record.fact) == Some(family)),
@@ -224,25 +224,26 @@ fn last_event(call: &Call) -> Result<Option<(u64, u32)>, Problem> {
     let Some(given) = call.headers.get("last-event-id") else {
         return Ok(None);
     };
-    let place: Result<Place, String> = given.to_str().unwrap_or_default().parse();
-    let Place(index, ordinal) = place.map_err(|error| Kind::MalformedPlace.problem(error))?;
+    let place: Result<JournalCursor, String> = given.to_str().unwrap_or_default().parse();
+    let JournalCursor(index, ordinal) =
+        place.map_err(|error| Kind::MalformedPlace.problem(error))?;
     Ok(Some((index, ordinal)))
 }
 
 /// Returns true if a record belongs in the plan's stream: it is about the plan, or it was recorded
 /// during the plan and is about one of its nodes, leadership or an alarm.
-fn concerns(record: &Record, plan: &Plan) -> bool {
+fn belongs_to_plan(record: &Record, plan: &Plan) -> bool {
     let ended = plan.ended_wall_ms.unwrap_or(u64::MAX);
-    let meanwhile = (plan.created_wall_ms..=ended).contains(&record.wall_ms);
+    let during_plan = (plan.created_wall_ms..=ended).contains(&record.wall_ms);
     match record.fact.about() {
         (Some(id), _) => id == plan.id,
-        (None, Some(node)) => meanwhile && plan.nodes.contains_key(node),
+        (None, Some(node)) => during_plan && plan.nodes.contains_key(node),
         (None, None) => {
-            let leads = matches!(
+            let is_cluster_event = matches!(
                 record.fact,
                 Fact::TermOpened { .. } | Fact::HandoffFailed { .. } | Fact::Alarm { .. }
             );
-            meanwhile && leads
+            during_plan && is_cluster_event
         }
     }
 }

@@ -1,42 +1,42 @@
 //! The response of `POST /execute`, which scripts for Aegis's built-in updater also read.
 
 use aegis_updates_api::plan::PlanStatus;
-use aegis_updates_api::plans::{PlanWritten, Written};
+use aegis_updates_api::plans::{PlanRef, PlanWriteResponse};
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::http::call::json;
-use crate::http::route::{Form, Respond};
+use crate::http::route::{Respond, ResponseSpec};
 
-pub struct Executed {
-    pub written: PlanWritten,
+pub struct ExecuteResponse {
+    pub written: PlanWriteResponse,
     /// Whether the request waited until the plan ended or paused.
     pub has_waited: bool,
 }
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = Executed)]
-struct Fields {
+struct ExecuteResponseBody {
     /// With `wait`, false if the plan ended or paused without completing.
     success: bool,
     message: String,
     /// Null unless `success` is false.
     error: Option<String>,
     #[schema(value_type = Object)]
-    plan: Written,
+    plan: PlanRef,
 }
 
-impl Respond for Executed {
-    fn form() -> Form {
-        Fields::form()
+impl Respond for ExecuteResponse {
+    fn response_spec() -> ResponseSpec {
+        ExecuteResponseBody::response_spec()
     }
 
     fn respond(self) -> Response<Body> {
-        let PlanWritten { plan } = self.written;
+        let PlanWriteResponse { plan } = self.written;
         let (message, has_failed) = match &plan {
-            Written::Whole(plan) => {
+            PlanRef::Whole(plan) => {
                 let detail = plan.detail.as_ref().map(|detail| format!(": {detail}"));
                 let message = format!(
                     "plan {} is {:?}{}",
@@ -49,12 +49,12 @@ impl Respond for Executed {
                     self.has_waited && plan.status != PlanStatus::Completed,
                 )
             }
-            Written::Named { id } => (
+            PlanRef::Named { id } => (
                 format!("plan {id} was started; its status is unknown"),
                 self.has_waited,
             ),
         };
-        let fields = Fields {
+        let fields = ExecuteResponseBody {
             success: !has_failed,
             error: has_failed.then(|| message.clone()),
             message,

@@ -5,8 +5,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use aegis_updates_api::journal;
-use aegis_updates_api::journal::{Place, Verified};
-use aegis_updates_api::member::{Consistency, Order, Reading};
+use aegis_updates_api::journal::{JournalCursor, JournalVerification};
+use aegis_updates_api::member::{Consistency, Order, StateRead};
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::state_machine::state::JournalHead;
@@ -17,11 +17,11 @@ use futures_util::stream::{self, Stream, TryStreamExt as _};
 use crate::control::service::Unavailable;
 use crate::http::call::Call;
 use crate::http::error::Problem;
-use crate::http::route::{Form, Named, Respond, routes};
+use crate::http::route::{Respond, ResponseSpec, SchemaRef, routes};
 
 /// The number of records to read at a time.
 const PAGE: usize = 1_000;
-const LINES: &str = "application/x-ndjson";
+const NDJSON: &str = "application/x-ndjson";
 
 routes! {
     GET "/journal/export" Viewer "Export the journal as one record per line, oldest first" export;
@@ -31,18 +31,18 @@ routes! {
 struct Lines(Body);
 
 impl Respond for Lines {
-    fn form() -> Form {
-        Form {
+    fn response_spec() -> ResponseSpec {
+        ResponseSpec {
             statuses: &[200],
-            kind: LINES,
-            body: Named::of::<journal::Record>(),
-            tagged: false,
+            media_type: NDJSON,
+            body: SchemaRef::of::<journal::Record>(),
+            has_etag: false,
         }
     }
 
     fn respond(self) -> Response<Body> {
         let mut response = Response::new(self.0);
-        let kind = HeaderValue::from_static(LINES);
+        let kind = HeaderValue::from_static(NDJSON);
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
         response
     }
@@ -83,11 +83,11 @@ async fn export(call: Call) -> Result<Lines, Problem> {
     Ok(Lines(Body::from_stream(lines)))
 }
 
-async fn verify(call: Call) -> Result<Verified, Problem> {
+async fn verify(call: Call) -> Result<JournalVerification, Problem> {
     loop {
-        let Reading { state, stale_ms } = call.read().await?;
+        let StateRead { state, stale_ms } = call.read().await?;
         let head = &state.head.journal;
-        let mut chain = Chain::default();
+        let mut chain = ChainVerifier::default();
         let mut pages = pin!(pages(&call, 0, head.last_index));
         while let Some(page) = pages.try_next().await? {
             page.into_iter().for_each(|record| chain.add(record));
@@ -96,7 +96,7 @@ async fn verify(call: Call) -> Result<Verified, Problem> {
         let now = call.api.core.read(Consistency::Local).await?.state;
         if now.head.journal.pruned == head.pruned {
             let broken = chain.broken(head);
-            return Ok(Verified {
+            return Ok(JournalVerification {
                 node: call.api.core.identity().node,
                 intact: broken.is_none(),
                 broken,
@@ -110,25 +110,26 @@ async fn verify(call: Call) -> Result<Verified, Problem> {
 
 /// Verifies the hash chain incrementally, one record at a time.
 #[derive(Default)]
-struct Chain {
+struct ChainVerifier {
     count: u64,
     first: Option<Arc<Record>>,
     last: Option<Arc<Record>>,
     /// Whether the first record links to the initial hash, or to the hash that a prune recorded.
-    has_beginning: bool,
-    first_break: Option<Place>,
+    has_valid_start: bool,
+    first_break: Option<JournalCursor>,
 }
 
-impl Chain {
+impl ChainVerifier {
     fn add(&mut self, record: Arc<Record>) {
         let first = self.first.get_or_insert_with(|| Arc::clone(&record));
         let before = match &record.fact {
             Fact::JournalPruned { chain, .. } => Some(*chain),
             _ => (self.count == 0).then(|| JournalHead::default().chain),
         };
-        self.has_beginning |= before.is_some_and(|before| first.link(&before) == first.chain);
+        self.has_valid_start |=
+            before.is_some_and(|before| first.chain_hash(&before) == first.chain);
         let last = self.last.as_ref();
-        if last.is_some_and(|last| record.link(&last.chain) != record.chain) {
+        if last.is_some_and(|last| record.chain_hash(&last.chain) != record.chain) {
             self.first_break.get_or_insert(place(&record));
         }
         self.count += 1;
@@ -137,7 +138,7 @@ impl Chain {
 
     /// Describes where the chain is broken, or returns `None` if it is intact.
     fn broken(&self, head: &JournalHead) -> Option<String> {
-        let first = self.first.as_ref().filter(|_| !self.has_beginning);
+        let first = self.first.as_ref().filter(|_| !self.has_valid_start);
         if let Some(place) = first.map(|first| place(first)).or(self.first_break) {
             return Some(format!(
                 "record {place} was modified, or an earlier record is missing"
@@ -151,8 +152,8 @@ impl Chain {
     }
 }
 
-const fn place(record: &Record) -> Place {
-    Place(record.index, record.ordinal)
+const fn place(record: &Record) -> JournalCursor {
+    JournalCursor(record.index, record.ordinal)
 }
 
 #[cfg(test)]
@@ -182,16 +183,16 @@ mod tests {
                 chain: head.chain,
                 stored_fact: None,
             };
-            head.chain = record.link(&head.chain);
+            head.chain = record.chain_hash(&head.chain);
             record.chain = head.chain;
             records.push(record);
         }
         (records, head)
     }
 
-    fn broken(spoil: impl Fn(&mut Vec<Record>)) -> String {
-        let ((mut records, head), mut chain) = (journal(), Chain::default());
-        spoil(&mut records);
+    fn broken(corrupt: impl Fn(&mut Vec<Record>)) -> String {
+        let ((mut records, head), mut chain) = (journal(), ChainVerifier::default());
+        corrupt(&mut records);
         records
             .into_iter()
             .for_each(|record| chain.add(Arc::new(record)));
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_changed_or_missing_is_found_but_not_what_was_pruned() {
+    fn verify_detects_changed_and_missing_records_but_allows_pruning() {
         assert_eq!(broken(|_| {}), "");
         assert_eq!(broken(|all| drop(all.remove(0))), "");
         assert!(broken(|all| drop(all.drain(..2))).starts_with("record 3.0"));

@@ -1,21 +1,21 @@
 //! Routes for holds. A hold blocks rolls for a limited time, for example during an incident or a
 //! holiday.
 
-use aegis_updates_api::Done;
-use aegis_updates_api::cluster::{Held, Hold, Holds, LetGo};
+use aegis_updates_api::WriteOutcome;
+use aegis_updates_api::cluster::{ActiveHold, HoldRequest, Holds, ReleaseHoldRequest};
 use aegis_updates_api::when::rfc3339;
 use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::journal::record::who;
+use aegis_updates_core::journal::record::actor_name;
 use aegis_updates_core::state_machine::commands::{HoldRolls, ReleaseHold};
 use aegis_updates_core::state_machine::held;
 
-use crate::http::call::{Call, clipped, duration, within};
+use crate::http::call::{Call, check_duration_range, duration, truncate_input};
 use crate::http::error::Problem;
 use crate::http::route::routes;
 
 /// The longest hold. Holds expire so that a forgotten one cannot block rolls forever. An operator
 /// who needs longer renews it.
-const LONGEST: Millis = Millis::seconds(30 * 24 * 3_600);
+const HOLD_MAX: Millis = Millis::seconds(30 * 24 * 3_600);
 
 routes! {
     GET "/holds" Viewer "List active holds with their owner, reason and expiry" list;
@@ -26,8 +26,8 @@ routes! {
 
 async fn list(call: Call) -> Result<Holds, Problem> {
     let reading = call.read().await?;
-    let holds = held::holds(&reading.state).map(|(by, hold)| Held {
-        id: who(by).to_owned(),
+    let holds = held::holds(&reading.state).map(|(by, hold)| ActiveHold {
+        id: actor_name(by).to_owned(),
         by: by.clone(),
         reason: hold.reason.clone(),
         until: rfc3339(hold.until_wall_ms),
@@ -38,22 +38,24 @@ async fn list(call: Call) -> Result<Holds, Problem> {
     })
 }
 
-async fn hold(call: Call, body: Hold) -> Result<Done, Problem> {
-    let ttl = within(duration(&body.ttl)?, LONGEST)?;
+async fn hold(call: Call, body: HoldRequest) -> Result<WriteOutcome, Problem> {
+    let ttl = check_duration_range(duration(&body.ttl)?, HOLD_MAX)?;
     Ok(call.submit(HoldRolls { ttl_ms: ttl.0 }).await?.into())
 }
 
-async fn release(call: Call, body: LetGo) -> Result<Done, Problem> {
+async fn release(call: Call, body: ReleaseHoldRequest) -> Result<WriteOutcome, Problem> {
     let (all, of) = (body.all, None);
     Ok(call.submit(ReleaseHold { all, of }).await?.into())
 }
 
 /// Releases one operator's hold. Succeeds without a change if that hold does not exist, even if
 /// other holds do.
-async fn release_one(call: Call) -> Result<Done, Problem> {
-    let of = Some(clipped(call.param("hold")));
+async fn release_one(call: Call) -> Result<WriteOutcome, Problem> {
+    let of = Some(truncate_input(call.param("hold")));
     match call.submit(ReleaseHold { all: false, of }).await {
-        Err(problem) if problem.body.code == "held_by_others" => Ok(Done { changed: false }),
+        Err(problem) if problem.body.code == "held_by_others" => {
+            Ok(WriteOutcome { changed: false })
+        }
         released => Ok(released?.into()),
     }
 }

@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
-use aegis_updates_api::Done;
-use aegis_updates_api::journal::{Journal, Place, PruneJournal};
+use aegis_updates_api::WriteOutcome;
+use aegis_updates_api::journal::{Journal, JournalCursor, PruneJournal};
 use aegis_updates_api::member::Order;
 use aegis_updates_api::when::Moment;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::journal::family::Family;
-use aegis_updates_core::journal::record::{Record, is_by};
+use aegis_updates_core::journal::record::{Record, actor_matches};
 use aegis_updates_core::state_machine::commands;
 use clap::ValueEnum as _;
 
-use crate::http::call::{Call, clipped};
+use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 use crate::http::parameters::JOURNAL;
@@ -22,21 +22,21 @@ use crate::http::route::routes;
 
 /// The number of records that one filtered request scans. This costs about as much as returning one
 /// full page.
-const LOOKED_AT_MAX: usize = 2_000;
+const SCAN_MAX: usize = 2_000;
 
 routes! {
     GET "/journal" Viewer "List journal records" list, query(JOURNAL);
     POST "/journal/prune" Admin "Prune journal records that have been exported" prune;
 }
 
-async fn prune(call: Call, body: PruneJournal) -> Result<Done, Problem> {
+async fn prune(call: Call, body: PruneJournal) -> Result<WriteOutcome, Problem> {
     let PruneJournal { chain } = body;
     Ok(call.submit(commands::PruneJournal { chain }).await?.into())
 }
 
 /// The filters of a journal request. The default matches every record.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Wanted {
+struct JournalFilter {
     plan: Option<PlanId>,
     family: Option<Family>,
     node: Option<NodeName>,
@@ -55,18 +55,18 @@ async fn list(call: Call) -> Result<Journal, Problem> {
     let limit = call.query.limit()?;
     let order = call.query.text("order").map(order).transpose()?;
     let order = order.unwrap_or_default();
-    let after: Option<Place> = call.query.parsed("cursor", Kind::MalformedPlace)?;
-    let wanted = Wanted::of(&call)?;
-    let at_once = if wanted == Wanted::default() {
+    let after: Option<JournalCursor> = call.query.parsed("cursor", Kind::MalformedPlace)?;
+    let wanted = JournalFilter::of(&call)?;
+    let scan_limit = if wanted == JournalFilter::default() {
         // Read one extra record to learn whether there is another page.
         limit + 1
     } else {
-        LOOKED_AT_MAX
+        SCAN_MAX
     };
-    let from = after.map(|Place(index, ordinal)| (index, ordinal));
-    let found = call.api.core.journal(order, from, at_once).await?;
-    let may_go_on = found.len() == at_once;
-    let page = wanted.page(order, &found, limit, may_go_on);
+    let from = after.map(|JournalCursor(index, ordinal)| (index, ordinal));
+    let found = call.api.core.journal(order, from, scan_limit).await?;
+    let may_have_more = found.len() == scan_limit;
+    let page = wanted.page(order, &found, limit, may_have_more);
     Ok(Journal {
         seen: page.seen.or(after),
         ..page
@@ -77,7 +77,7 @@ pub fn family(call: &Call) -> Result<Option<Family>, Problem> {
     let read = |text| {
         Family::from_str(text, false).map_err(|_| {
             Kind::MalformedParameter
-                .problem(format!("unknown event family `{}`", clipped(text)))
+                .problem(format!("unknown event family `{}`", truncate_input(text)))
                 .help(format!("use one of {:?}", Family::value_variants()))
         })
     };
@@ -87,7 +87,7 @@ pub fn family(call: &Call) -> Result<Option<Family>, Problem> {
 fn order(text: &str) -> Result<Order, Problem> {
     Order::from_str(text, false).map_err(|_| {
         Kind::MalformedParameter
-            .problem(format!("unknown order `{}`", clipped(text)))
+            .problem(format!("unknown order `{}`", truncate_input(text)))
             .help("use `oldest` or `newest`")
     })
 }
@@ -102,7 +102,7 @@ fn is_step(fact: &Fact) -> bool {
     )
 }
 
-impl Wanted {
+impl JournalFilter {
     fn of(call: &Call) -> Result<Self, Problem> {
         let now_ms = call.api.core.wall_ms();
         let moment = |name| -> Result<Option<u64>, Problem> {
@@ -133,7 +133,7 @@ impl Wanted {
             && self
                 .by
                 .as_ref()
-                .is_none_or(|name| is_by(&record.actor, name.as_str()))
+                .is_none_or(|name| actor_matches(&record.actor, name.as_str()))
             && self
                 .since_ms
                 .is_none_or(|since_ms| record.wall_ms >= since_ms)
@@ -146,7 +146,7 @@ impl Wanted {
 
     /// Returns true if `record` is past the requested time range in this order. No later record can
     /// match, because the replicated clock never goes backwards.
-    fn ends_before(&self, order: Order, record: &Record) -> bool {
+    fn is_past_range(&self, order: Order, record: &Record) -> bool {
         match order {
             Order::Newest => self
                 .since_ms
@@ -159,25 +159,31 @@ impl Wanted {
 
     /// Builds a page from the scanned records. The last argument is true if the store may have more
     /// records after them.
-    fn page(&self, order: Order, found: &[Arc<Record>], limit: usize, may_go_on: bool) -> Journal {
-        let (mut records, mut seen, mut is_more) = (Vec::new(), None, may_go_on);
+    fn page(
+        &self,
+        order: Order,
+        found: &[Arc<Record>],
+        limit: usize,
+        may_have_more: bool,
+    ) -> Journal {
+        let (mut records, mut seen, mut has_more) = (Vec::new(), None, may_have_more);
         for record in found {
-            if self.ends_before(order, record) {
-                is_more = false;
+            if self.is_past_range(order, record) {
+                has_more = false;
                 break;
             }
             if self.includes(record) {
                 if records.len() == limit {
-                    is_more = true;
+                    has_more = true;
                     break;
                 }
                 records.push((&**record).into());
             }
-            seen = Some(Place(record.index, record.ordinal));
+            seen = Some(JournalCursor(record.index, record.ordinal));
         }
         Journal {
             records,
-            next_cursor: seen.filter(|_| is_more),
+            next_cursor: seen.filter(|_| has_more),
             seen,
         }
     }
@@ -210,40 +216,40 @@ mod tests {
         indexes.map(record).map(Arc::new).collect()
     }
 
-    fn told(page: &Journal) -> (Vec<u64>, Option<u64>) {
+    fn indexes_and_cursor(page: &Journal) -> (Vec<u64>, Option<u64>) {
         let indexes = page.records.iter().map(|record| record.index);
-        let next = page.next_cursor.map(|Place(index, _)| index);
+        let next = page.next_cursor.map(|JournalCursor(index, _)| index);
         (indexes.collect(), next)
     }
 
     #[test]
-    fn a_request_that_finds_nothing_in_its_share_says_where_to_go_on() {
-        let wanted = Wanted {
+    fn empty_filtered_page_returns_a_cursor() {
+        let wanted = JournalFilter {
             plan: Some(PlanId(3)),
-            ..Wanted::default()
+            ..JournalFilter::default()
         };
         let newest = records((11..=20).rev());
         let page = wanted.page(Order::Newest, &newest, 5, true);
-        assert_eq!(told(&page), (Vec::new(), Some(11)));
+        assert_eq!(indexes_and_cursor(&page), (Vec::new(), Some(11)));
         let oldest = records(1..=10);
         let page = wanted.page(Order::Oldest, &oldest, 5, false);
-        assert_eq!(told(&page), (vec![3], None));
-        assert_eq!(page.seen, Some(Place(10, 0)));
+        assert_eq!(indexes_and_cursor(&page), (vec![3], None));
+        assert_eq!(page.seen, Some(JournalCursor(10, 0)));
     }
 
     #[test]
-    fn a_page_ends_with_its_limit_or_with_the_time_that_is_asked_for() {
-        let wanted = Wanted {
+    fn page_ends_at_limit_or_time_range() {
+        let wanted = JournalFilter {
             since_ms: Some(4_000),
             until_ms: Some(8_000),
-            ..Wanted::default()
+            ..JournalFilter::default()
         };
         let newest = records((1..=10).rev());
         let page = wanted.page(Order::Newest, &newest, 3, true);
-        assert_eq!(told(&page), (vec![8, 7, 6], Some(6)));
+        assert_eq!(indexes_and_cursor(&page), (vec![8, 7, 6], Some(6)));
         let page = wanted.page(Order::Newest, &newest, 5, true);
-        assert_eq!(told(&page), (vec![8, 7, 6, 5, 4], None));
+        assert_eq!(indexes_and_cursor(&page), (vec![8, 7, 6, 5, 4], None));
         let page = wanted.page(Order::Oldest, &records(1..=10), 9, true);
-        assert_eq!(told(&page), (vec![4, 5, 6, 7, 8], None));
+        assert_eq!(indexes_and_cursor(&page), (vec![4, 5, 6, 7, 8], None));
     }
 }

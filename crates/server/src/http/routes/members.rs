@@ -1,11 +1,11 @@
 //! Routes that list the Raft members and let an administrator change the membership.
 
-use aegis_updates_api::Done;
-use aegis_updates_api::cluster::{Member, Members, Moved, Replace};
+use aegis_updates_api::WriteOutcome;
+use aegis_updates_api::cluster::{Member, MemberAddressRequest, Members, ReplaceMemberRequest};
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::state_machine::refusal::Refusal;
 
-use crate::control::service::MembershipAct;
+use crate::control::service::MembershipAction;
 use crate::http::call::{Call, node_name};
 use crate::http::error::Problem;
 use crate::http::route::routes;
@@ -14,7 +14,7 @@ routes! {
     GET "/cluster/members" Viewer "List members" list;
     POST "/cluster/replacements" Admin "Replace one member with another" replace;
     DELETE "/cluster/members/{node}" Admin "Remove a member" remove;
-    POST "/cluster/members/{node}/address" Admin "Update the address that this member uses to reach another member" moved;
+    POST "/cluster/members/{node}/address" Admin "Update the address that this member uses to reach another member" set_address;
     POST "/cluster/members/{node}/promote" Admin "Promote a learner to voter" promote;
     POST "/cluster/members/{node}/demote" Admin "Demote a voter to learner" demote;
 }
@@ -37,47 +37,51 @@ async fn list(call: Call) -> Result<Members, Problem> {
 
 /// Tells this member another member's new address. It needs no leader, because it is how a cluster
 /// regains one after every host's address has changed.
-async fn moved(call: Call, body: Moved) -> Result<Done, Problem> {
+async fn set_address(call: Call, body: MemberAddressRequest) -> Result<WriteOutcome, Problem> {
     let node = call.node()?;
-    call.api.core.member_is_at(&node, &body.peer)?;
-    Ok(Done { changed: true })
+    call.api.core.set_peer_address(&node, &body.peer)?;
+    Ok(WriteOutcome { changed: true })
 }
 
 /// Promotes the new member before removing the old one, so that the cluster is not a voter short in
 /// between. A retry continues where the last attempt stopped.
-async fn replace(call: Call, body: Replace) -> Result<Done, Problem> {
+async fn replace(call: Call, body: ReplaceMemberRequest) -> Result<WriteOutcome, Problem> {
     let (old, new) = (node_name(&body.old)?, node_name(&body.new)?);
     let reading = call.read().await?;
     let (state, voters) = (&reading.state, &reading.state.head.membership.voters);
-    let votes = |name| Ok::<_, Refusal>(voters.contains(&state.node(name)?.member));
+    let is_voter = |name| Ok::<_, Refusal>(voters.contains(&state.node(name)?.member));
     let has_room = state.head.cluster.as_ref();
     let has_room = has_room.is_some_and(|cluster| voters.len() < cluster.settings.voters_max);
     // At the voter limit, skip the promotion. The removal frees a place, and the new member is then
     // promoted automatically.
-    if votes(&old)? && !votes(&new)? && has_room {
-        change(&call, new, MembershipAct::Promote).await?;
+    if is_voter(&old)? && !is_voter(&new)? && has_room {
+        change(&call, new, MembershipAction::Promote).await?;
     }
-    change(&call, old, MembershipAct::Remove).await
+    change(&call, old, MembershipAction::Remove).await
 }
 
-async fn remove(call: Call) -> Result<Done, Problem> {
-    act(call, MembershipAct::Remove).await
+async fn remove(call: Call) -> Result<WriteOutcome, Problem> {
+    act(call, MembershipAction::Remove).await
 }
 
-async fn promote(call: Call) -> Result<Done, Problem> {
-    act(call, MembershipAct::Promote).await
+async fn promote(call: Call) -> Result<WriteOutcome, Problem> {
+    act(call, MembershipAction::Promote).await
 }
 
-async fn demote(call: Call) -> Result<Done, Problem> {
-    act(call, MembershipAct::Demote).await
+async fn demote(call: Call) -> Result<WriteOutcome, Problem> {
+    act(call, MembershipAction::Demote).await
 }
 
-async fn act(call: Call, act: MembershipAct) -> Result<Done, Problem> {
+async fn act(call: Call, act: MembershipAction) -> Result<WriteOutcome, Problem> {
     let node = call.node()?;
     change(&call, node, act).await
 }
 
-async fn change(call: &Call, node: NodeName, act: MembershipAct) -> Result<Done, Problem> {
+async fn change(
+    call: &Call,
+    node: NodeName,
+    act: MembershipAction,
+) -> Result<WriteOutcome, Problem> {
     let (core, actor) = (&call.api.core, call.principal.clone());
     let changed = core.change_member(actor, call.reason.clone(), node, act);
     Ok(changed.await?.into())

@@ -1,19 +1,19 @@
 //! Routes that list nodes, read a node's database log, and act on a single node.
 
-use aegis_updates_api::Done;
+use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::member::Consistency;
 use aegis_updates_api::nodes::{
-    DatabaseLog, LabelNode, Node, Nodes, ReleaseSlot, ShownNode, Undrain,
+    DatabaseLog, LabelNode, Node, NodeResponse, Nodes, ReleaseSlot, Undrain,
 };
-use aegis_updates_api::plans::PlanWritten;
+use aegis_updates_api::plans::PlanWriteResponse;
 use aegis_updates_core::state_machine::commands;
 use aegis_updates_core::state_machine::commands::{ArmNode, ClearDrift, UndrainNode};
 use aegis_updates_core::state_machine::state::Reply;
 
-use super::create::LONGEST_DRAIN;
-use super::seed::written;
+use super::create::DRAIN_MAX;
+use super::seed::read_back_plan;
 use crate::control::service::WriteError;
-use crate::http::call::{Call, duration, within};
+use crate::http::call::{Call, check_duration_range, duration};
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 use crate::http::parameters::LOG;
@@ -42,12 +42,12 @@ async fn list(call: Call) -> Result<Nodes, Problem> {
     })
 }
 
-async fn show(call: Call) -> Result<ShownNode, Problem> {
+async fn show(call: Call) -> Result<NodeResponse, Problem> {
     let name = call.node()?;
     let reading = call.read().await?;
     let node = reading.state.node(&name)?;
     let hosts = call.hosts().await;
-    Ok(ShownNode {
+    Ok(NodeResponse {
         node: Node::of(node, &hosts, &reading.state),
         stale_ms: reading.stale_ms,
     })
@@ -64,47 +64,47 @@ async fn logs(call: Call) -> Result<DatabaseLog, Problem> {
         .node(&name)?
         .member;
     let lines = core.database_log(member, limit).await;
-    let unread =
+    let read_error =
         |why| Kind::NoLog.problem(format!("failed to read the database log of {name}: {why}"));
     Ok(DatabaseLog {
-        lines: lines.map_err(unread)?,
+        lines: lines.map_err(read_error)?,
     })
 }
 
-async fn arm(call: Call) -> Result<Done, Problem> {
+async fn arm(call: Call) -> Result<WriteOutcome, Problem> {
     let node = call.node()?;
     Ok(call.submit(ArmNode { node }).await?.into())
 }
 
-async fn label(call: Call, body: LabelNode) -> Result<Done, Problem> {
+async fn label(call: Call, body: LabelNode) -> Result<WriteOutcome, Problem> {
     let (node, LabelNode { set, remove }) = (call.node()?, body);
     let command = commands::LabelNode { node, set, remove };
     Ok(call.submit(command).await?.into())
 }
 
 /// Ends a drain, now or after a delay. The drain plan completes once the node is back in rotation.
-async fn undrain(call: Call, body: Undrain) -> Result<PlanWritten, Problem> {
+async fn undrain(call: Call, body: Undrain) -> Result<PlanWriteResponse, Problem> {
     let node = call.node()?;
     let after = body
         .after
         .as_deref()
-        .map(|text| within(duration(text)?, LONGEST_DRAIN));
+        .map(|text| check_duration_range(duration(text)?, DRAIN_MAX));
     let after_ms = after.transpose()?.unwrap_or_default().0;
     let Reply::Plan { id, .. } = call.submit(UndrainNode { node, after_ms }).await? else {
         return Err(WriteError::OutcomeUnknown.into());
     };
-    Ok(written(&call, id).await)
+    Ok(read_back_plan(&call, id).await)
 }
 
 /// Accepts changes that were made to the node outside aegis-updates.
-async fn clear(call: Call) -> Result<Done, Problem> {
+async fn clear(call: Call) -> Result<WriteOutcome, Problem> {
     let node = call.node()?;
     Ok(call.submit(ClearDrift { node }).await?.into())
 }
 
 /// Frees the slot (one unit of `max_unavailable`) that an unreachable host holds, without that
 /// host's confirmation.
-async fn release_slot(call: Call, body: ReleaseSlot) -> Result<Done, Problem> {
+async fn release_slot(call: Call, body: ReleaseSlot) -> Result<WriteOutcome, Problem> {
     let node = call.node()?;
     let reason = call.reason.as_deref().unwrap_or_default();
     if reason.trim().is_empty() {

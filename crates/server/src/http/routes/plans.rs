@@ -3,25 +3,26 @@
 use aegis_updates_api::member::HostView;
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
-    CreatePlan, ExplainedWait, Explanation, PlanNodes, Plans, Played, Preview, ShownPlan, Simulated,
+    CreatePlan, DryRunOutcome, DryRunResponse, ExplainedWait, Explanation, PlanNodes, PlanResponse,
+    Plans, Preview,
 };
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::decision::waiting::Wait;
 use aegis_updates_core::decision::{attention, waiting};
 use aegis_updates_core::dry_run;
-use aegis_updates_core::dry_run::Wrong;
+use aegis_updates_core::dry_run::Fault;
 use aegis_updates_core::plans::plan;
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::state_machine::preference;
-use aegis_updates_host::files::off_runtime;
+use aegis_updates_host::files::run_blocking;
 
-use super::create::{self, Asked};
+use super::create::{self, ValidatedPlan};
 use crate::control::service::Unavailable;
-use crate::http::call::{Call, clipped};
+use crate::http::call::{Call, truncate_input};
 use crate::http::error::{Problem, unavailable_code};
 use crate::http::kind::Kind;
 use crate::http::parameters::PLANS;
-use crate::http::route::{Tagged, routes};
+use crate::http::route::{WithEtag, routes};
 
 routes! {
     POST "/plans/preview" Viewer "Preview a plan and report what would block it" preview;
@@ -33,7 +34,7 @@ routes! {
 }
 
 async fn preview(call: Call, body: CreatePlan) -> Result<Preview, Problem> {
-    let Asked { spec, .. } = create::asked(&call, body).await?;
+    let ValidatedPlan { spec, .. } = create::validate(&call, body).await?;
     let release = spec.release.clone();
     let mut preview = call.api.core.preview(spec).await?;
     let refused = preview.refused.take();
@@ -43,8 +44,8 @@ async fn preview(call: Call, body: CreatePlan) -> Result<Preview, Problem> {
 
 /// Simulates the plan once per failure scenario. This takes a few seconds of one core, and runs on
 /// this member whether or not it is the leader.
-async fn simulate(call: Call, body: CreatePlan) -> Result<Simulated, Problem> {
-    let Asked { spec, .. } = create::asked(&call, body).await?;
+async fn simulate(call: Call, body: CreatePlan) -> Result<DryRunResponse, Problem> {
+    let ValidatedPlan { spec, .. } = create::validate(&call, body).await?;
     let state = call.read().await?.state;
     if state.nodes.len() > dry_run::NODES_MAX {
         let what = format!(
@@ -58,16 +59,21 @@ async fn simulate(call: Call, body: CreatePlan) -> Result<Simulated, Problem> {
     let hosts = call.api.core.hosts().await;
     let health = |(name, host): (NodeName, HostView)| Some((name, host.sample?.healthy));
     let healthy = hosts.into_iter().filter_map(health).collect();
-    let caution = preference::caution(&state, &spec);
-    let played = off_runtime(move || {
-        let play = |wrong| dry_run::play(&state, &healthy, &spec, wrong).map(Played::from);
-        Wrong::ALL
+    let caution = preference::override_warning(&state, &spec);
+    let outcomes = run_blocking(move || {
+        let play = |scenario| {
+            dry_run::simulate(&state, &healthy, &spec, scenario).map(DryRunOutcome::from)
+        };
+        Fault::ALL
             .into_iter()
             .map(play)
             .collect::<Result<Vec<_>, _>>()
     });
-    let played = played.await?;
-    Ok(Simulated { played, caution })
+    let outcomes = outcomes.await?;
+    Ok(DryRunResponse {
+        played: outcomes,
+        caution,
+    })
 }
 
 /// Lists plans, newest first. `cursor` is the last ID on the previous page.
@@ -76,11 +82,11 @@ pub async fn list(call: Call) -> Result<Plans, Problem> {
     let cursor: Option<PlanId> = call.query.parsed("cursor", Kind::MalformedPlanId)?;
     let status = call.query.text("status").map(status).transpose()?;
     let reading = call.read().await?;
-    let chosen = |plan: &&plan::Plan| {
+    let is_selected = |plan: &&plan::Plan| {
         cursor.is_none_or(|cursor| plan.id < cursor)
             && status.is_none_or(|status| status == PlanStatus::from(&plan.status))
     };
-    let mut plans = reading.state.plans.values().rev().filter(chosen);
+    let mut plans = reading.state.plans.values().rev().filter(is_selected);
     let page: Vec<_> = plans
         .by_ref()
         .take(limit)
@@ -97,25 +103,25 @@ pub async fn list(call: Call) -> Result<Plans, Problem> {
 fn status(text: &str) -> Result<PlanStatus, Problem> {
     serde_json::from_value(text.into()).map_err(|error| {
         Kind::MalformedParameter
-            .problem(format!("unknown plan status `{}`", clipped(text)))
+            .problem(format!("unknown plan status `{}`", truncate_input(text)))
             .help(error.to_string())
     })
 }
 
-pub async fn show(call: Call) -> Result<Tagged<ShownPlan>, Problem> {
+pub async fn show(call: Call) -> Result<WithEtag<PlanResponse>, Problem> {
     let id = call.plan()?;
     let reading = call.read().await?;
     let plan = reading.state.plan(id)?;
-    let body = ShownPlan {
+    let body = PlanResponse {
         plan: Plan::of(plan, &reading.state),
         stale_ms: reading.stale_ms,
     };
     let revision = plan.revision;
-    Ok(Tagged { revision, body })
+    Ok(WithEtag { revision, body })
 }
 
 async fn nodes(call: Call) -> Result<PlanNodes, Problem> {
-    let ShownPlan { plan, stale_ms } = show(call).await?.body;
+    let PlanResponse { plan, stale_ms } = show(call).await?.body;
     let nodes = plan.nodes;
     Ok(PlanNodes { nodes, stale_ms })
 }
@@ -125,7 +131,7 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
     let reading = call.read().await?;
     let plan = reading.state.plan(id)?;
     let waits = match &plan.status {
-        Status::Pending => vec![attention::pending(&reading.state, plan)],
+        Status::Pending => vec![attention::pending_plan_wait(&reading.state, plan)],
         status if status.is_final() => Vec::new(),
         _ => {
             let mut waits = live_waits(&call, reading.stale_ms.is_some()).await?;
@@ -145,8 +151,8 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
 }
 
 async fn live_waits(call: &Call, is_local: bool) -> Result<Vec<Wait>, Problem> {
-    let asked = call.in_time(call.api.core.explain()).await;
-    match asked.unwrap_or(Err(Unavailable::QuorumLost)) {
+    let response = call.before_deadline(call.api.core.explain()).await;
+    match response.unwrap_or(Err(Unavailable::QuorumLost)) {
         Ok(waits) => Ok(waits),
         // A local read must work without a leader, so report the missing leader as what the plan is
         // waiting for.

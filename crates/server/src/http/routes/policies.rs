@@ -1,8 +1,8 @@
 //! Routes for the cluster's activation policy, which decides when releases are rolled
 //! automatically. Per-scope settings are in `scopes`.
 
-use aegis_updates_api::Done;
-use aegis_updates_api::policies::{ActivationPolicy, Evaluate, ShownPolicy};
+use aegis_updates_api::WriteOutcome;
+use aegis_updates_api::policies::{ActivationPolicy, Evaluate, PolicyResponse};
 use aegis_updates_api::releases::Activation;
 use aegis_updates_core::state_machine::approvals;
 use aegis_updates_core::state_machine::commands::ScheduleRolls;
@@ -21,7 +21,7 @@ routes! {
     POST "/policies/evaluate" Viewer "Check whether a release would be rolled automatically now, and list the reasons if not" evaluate;
 }
 
-async fn show(call: Call) -> Result<ShownPolicy, Problem> {
+async fn show(call: Call) -> Result<PolicyResponse, Problem> {
     let reading = call.read().await?;
     let state = &reading.state;
     let repository = state.repositories.get(&());
@@ -31,7 +31,7 @@ async fn show(call: Call) -> Result<ShownPolicy, Problem> {
     });
     let cluster = state.head.cluster.as_ref();
     let url_allow = cluster.map(|cluster| cluster.settings.url_allow.clone());
-    Ok(ShownPolicy {
+    Ok(PolicyResponse {
         activation: activation.unwrap_or_default(),
         repository: repository.map(|repository| repository.url.clone()),
         approvals: approvals::needed(state),
@@ -40,7 +40,7 @@ async fn show(call: Call) -> Result<ShownPolicy, Problem> {
     })
 }
 
-async fn set(call: Call, body: ActivationPolicy) -> Result<Done, Problem> {
+async fn set(call: Call, body: ActivationPolicy) -> Result<WriteOutcome, Problem> {
     let ActivationPolicy { window, cohorts } = body;
     Ok(call.submit(ScheduleRolls { window, cohorts }).await?.into())
 }

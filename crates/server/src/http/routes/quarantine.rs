@@ -1,7 +1,7 @@
 //! Routes for quarantined releases, which no plan may roll. A release is quarantined automatically
 //! or by an operator.
 
-use aegis_updates_api::Done;
+use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::releases::{Quarantine, Quarantined};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::version;
@@ -9,7 +9,7 @@ use aegis_updates_core::releases::repository::Metadata;
 use aegis_updates_core::state_machine::commands::{LiftQuarantine, QuarantineRelease};
 use aegis_updates_core::state_machine::state::State;
 
-use crate::http::call::{Call, clipped};
+use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 use crate::http::parameters::READ;
@@ -29,20 +29,20 @@ async fn list(call: Call) -> Result<Quarantine, Problem> {
     })
 }
 
-async fn put(call: Call) -> Result<Done, Problem> {
-    let (sha256, version) = named(&call).await?;
+async fn put(call: Call) -> Result<WriteOutcome, Problem> {
+    let (sha256, version) = resolve_release(&call).await?;
     let command = QuarantineRelease { sha256, version };
     Ok(call.submit(command).await?.into())
 }
 
-async fn lift(call: Call) -> Result<Done, Problem> {
-    let (sha256, _) = named(&call).await?;
+async fn lift(call: Call) -> Result<WriteOutcome, Problem> {
+    let (sha256, _) = resolve_release(&call).await?;
     Ok(call.submit(LiftQuarantine { sha256 }).await?.into())
 }
 
 /// Resolves the release in the path, given by version or digest. Also requires a reason, so that
 /// later readers can see why the quarantine changed.
-async fn named(call: &Call) -> Result<(Digest, String), Problem> {
+async fn resolve_release(call: &Call) -> Result<(Digest, String), Problem> {
     let reason = call.reason.as_deref().unwrap_or_default();
     if reason.trim().is_empty() {
         let what = "a reason is required to quarantine or unquarantine a release";
@@ -51,10 +51,13 @@ async fn named(call: &Call) -> Result<(Digest, String), Problem> {
     let text = call.param("release");
     let reading = call.read().await?;
     let mut known = known(&reading.state);
-    let found =
-        known.find(|(sha256, version)| sha256.to_string() == text || version::same(version, text));
+    let found = known
+        .find(|(sha256, version)| sha256.to_string() == text || version::is_same(version, text));
     found.ok_or_else(|| {
-        let what = format!("release `{}` is not known to this cluster", clipped(text));
+        let what = format!(
+            "release `{}` is not known to this cluster",
+            truncate_input(text)
+        );
         Kind::UnknownRelease.problem(what)
     })
 }
@@ -62,8 +65,8 @@ async fn named(call: &Call) -> Result<(Digest, String), Problem> {
 /// Lists the digest and version of every known release, in lookup order: quarantined, planned
 /// (newest first), running, then signed.
 fn known(state: &State) -> impl Iterator<Item = (Digest, String)> {
-    let kept = state.quarantine.values();
-    let kept = kept.map(|row| (row.sha256, row.version.clone()));
+    let quarantined = state.quarantine.values();
+    let quarantined = quarantined.map(|row| (row.sha256, row.version.clone()));
     let plans = state.plans.values().rev();
     let releases = plans.filter_map(|plan| plan.release.as_ref());
     let planned = releases.map(|release| (release.sha256, release.version.to_string()));
@@ -84,5 +87,5 @@ fn known(state: &State) -> impl Iterator<Item = (Digest, String)> {
                 .map(|(sha256, dispute)| (*sha256, dispute.version.clone())),
         )
     });
-    kept.chain(planned).chain(running).chain(signed)
+    quarantined.chain(planned).chain(running).chain(signed)
 }

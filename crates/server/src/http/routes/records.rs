@@ -1,11 +1,11 @@
 //! Routes that back up the operator-managed cluster state ("records") and restore it into a new
 //! cluster.
 
-use aegis_updates_api::Done;
+use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::records::{Records, Restore, Row};
 use aegis_updates_api::when::rfc3339;
 use aegis_updates_core::snapshots::{Snapshot, Status};
-use aegis_updates_core::state_machine::commands::RestoreRecords;
+use aegis_updates_core::state_machine::commands::RestoreState;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::{image, records};
 
@@ -23,13 +23,13 @@ async fn get(call: Call) -> Result<Records, Problem> {
     let now = call.read().await?.state;
     // Export the state as of the newest state snapshot if this member still has it, and otherwise
     // the current state.
-    let fenced = call.api.core.fenced();
+    let fenced = call.api.core.fenced_state();
     let then = fenced.filter(|(id, _)| now.snapshots.keys().next_back() == Some(id));
     let state = then.map_or_else(|| now.clone(), |(_, state)| state);
-    let unread = |detail| Refusal::Internal { detail };
-    let rows = records::rows(&state).map_err(unread)?;
+    let internal_error = |detail| Refusal::Internal { detail };
+    let rows = records::rows(&state).map_err(internal_error)?;
     let digest = image::digest_of(rows.clone());
-    let is_of = |snapshot: &&Snapshot| matches!(snapshot.status, Status::Committed { digest: of_it, .. } if of_it == digest);
+    let has_digest = |snapshot: &&Snapshot| matches!(snapshot.status, Status::Committed { digest: committed, .. } if committed == digest);
     let newest = now.snapshots.values().next_back();
     let row = |(key, value): (Vec<u8>, Vec<u8>)| Row {
         key: String::from_utf8_lossy(&key).into_owned(),
@@ -39,16 +39,16 @@ async fn get(call: Call) -> Result<Records, Problem> {
     Ok(Records {
         cluster: cluster.map_or_else(String::new, |cluster| cluster.id.clone()),
         at: rfc3339(state.head.clock.wall_ms),
-        snapshot: newest.filter(is_of).map(|snapshot| snapshot.id),
+        snapshot: newest.filter(has_digest).map(|snapshot| snapshot.id),
         epoch: now.head.snapshot_epoch,
         rows: rows.into_iter().map(row).collect(),
     })
 }
 
-async fn restore(call: Call, body: Restore) -> Result<Done, Problem> {
+async fn restore(call: Call, body: Restore) -> Result<WriteOutcome, Problem> {
     check_version(&call, &body).await?;
     let rows = body.rows.into_iter().map(|row| (row.key, row.value));
-    let command = RestoreRecords {
+    let command = RestoreState {
         cluster: body.cluster,
         epoch: body.epoch,
         rows: rows.collect(),

@@ -2,27 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_api::Done;
-use aegis_updates_api::member::Reading;
+use aegis_updates_api::WriteOutcome;
+use aegis_updates_api::member::StateRead;
 use aegis_updates_api::releases::{ImportMetadata, Release, Releases, TrustRepository, Upload};
 use aegis_updates_api::when::rfc3339;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::decision::unattended;
-use aegis_updates_core::plans::origins::archive_at;
+use aegis_updates_core::plans::origins::archive_digest;
 use aegis_updates_core::policy::{Decision, Reason};
 use aegis_updates_core::releases::repository::{Metadata, Repository};
 use aegis_updates_core::state_machine::commands;
-use aegis_updates_core::state_machine::commands::KeepMetadata;
+use aegis_updates_core::state_machine::commands::UpdateMetadata;
 use aegis_updates_core::state_machine::commands::release::roll_newest;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_host::trust;
-use aegis_updates_host::trust::{Listed, Read};
+use aegis_updates_host::trust::{SignedRelease, VerifiedRepository};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::brought::release_version;
-use crate::control::service::Source;
+use crate::control::service::MetadataSource;
 use crate::http::call::Call;
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
@@ -52,7 +52,7 @@ struct Roots {
 }
 
 async fn roots(call: Call) -> Result<Roots, Problem> {
-    let Reading { state, stale_ms } = call.read().await?;
+    let StateRead { state, stale_ms } = call.read().await?;
     let known = state.repositories.get(&());
     Ok(Roots {
         url: known.map(|known| known.url.clone()),
@@ -64,15 +64,15 @@ async fn roots(call: Call) -> Result<Roots, Problem> {
 }
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-struct ShownRelease {
+struct ReleaseResponse {
     release: Release,
 }
 
-async fn show(call: Call) -> Result<ShownRelease, Problem> {
+async fn show(call: Call) -> Result<ReleaseResponse, Problem> {
     let version = release_version(call.param("release"))?.to_string();
     let release = list(call).await?.find(&version);
     let unknown = || Kind::NoSuchRelease.problem(format!("{version} is not a signed release"));
-    Ok(ShownRelease {
+    Ok(ReleaseResponse {
         release: release.ok_or_else(unknown)?,
     })
 }
@@ -90,18 +90,18 @@ pub async fn list(call: Call) -> Result<Releases, Problem> {
             ..Releases::default()
         });
     };
-    let (read, unreachable) = newest(&call, repository.clone()).await?;
+    let (read, unreachable) = read_metadata(&call, repository.clone()).await?;
     let repository = Repository {
         metadata: read.metadata.clone(),
         ..repository
     };
     let (state, hosts) = (&reading.state, call.hosts().await);
     let sample = |name: &NodeName| hosts.get(name)?.sample.as_ref();
-    let unwell: Vec<Reason> = unattended::unwell(state, sample).collect();
+    let health_reasons: Vec<Reason> = unattended::unhealthy_nodes(state, sample).collect();
     let releases = read.releases.iter().map(|listed| {
-        let mut reasons = roll_newest::reasons(state, &repository, &listed.release());
-        reasons.extend(unwell.iter().cloned());
-        shown(&read, listed, state, reasons)
+        let mut reasons = roll_newest::reasons(state, &repository, &listed.to_release());
+        reasons.extend(health_reasons.iter().cloned());
+        describe_release(&read, listed, state, reasons)
     });
     Ok(Releases {
         releases: releases.collect(),
@@ -117,10 +117,15 @@ pub async fn list(call: Call) -> Result<Releases, Problem> {
 
 /// Builds the API representation of a release. `reasons` are the cluster's reasons not to roll it
 /// automatically, and this host's own are added to them.
-fn shown(read: &Read, listed: &Listed, state: &State, mut reasons: Vec<Reason>) -> Release {
+fn describe_release(
+    read: &VerifiedRepository,
+    listed: &SignedRelease,
+    state: &State,
+    mut reasons: Vec<Reason>,
+) -> Release {
     let refused = read
-        .may_begin(listed, running(state))
-        .and_then(|()| running(state).try_for_each(|running| listed.may_follow(running)))
+        .check_can_start(listed, running(state))
+        .and_then(|()| running(state).try_for_each(|running| listed.check_upgrade_from(running)))
         .err();
     if let Some(error) = &refused {
         let (code, detail) = (error.code(), error.to_string());
@@ -133,7 +138,7 @@ fn shown(read: &Read, listed: &Listed, state: &State, mut reasons: Vec<Reason>) 
         version: listed.manifest.version.to_string(),
         platform: listed.manifest.platform.clone(),
         sha256: listed.sha256,
-        file_sha256: archive_at(&listed.url).unwrap_or(listed.sha256),
+        file_sha256: archive_digest(&listed.url).unwrap_or(listed.sha256),
         size_bytes: listed.size,
         notes: listed.manifest.notes.clone(),
         cohort: listed.manifest.cohort.clone(),
@@ -167,11 +172,17 @@ pub fn running(state: &State) -> impl Iterator<Item = &str> {
 
 /// Reads the repository's current metadata. If that fails, falls back to the copy in the cluster
 /// state, and also returns the reason.
-pub async fn newest(call: &Call, known: Repository) -> Result<(Read, Option<String>), Problem> {
+pub async fn read_metadata(
+    call: &Call,
+    known: Repository,
+) -> Result<(VerifiedRepository, Option<String>), Problem> {
     let core = &call.api.core;
-    match core.read_repository(known.clone(), Source::Origin).await {
+    match core
+        .read_repository(known.clone(), MetadataSource::Origin)
+        .await
+    {
         Ok(read) => Ok((read, None)),
-        Err(why) => match core.read_repository(known, Source::Log).await {
+        Err(why) => match core.read_repository(known, MetadataSource::Log).await {
             Ok(read) => Ok((read, Some(why.to_string()))),
             Err(_) => Err(why.into()),
         },
@@ -179,7 +190,7 @@ pub async fn newest(call: &Call, known: Repository) -> Result<(Read, Option<Stri
 }
 
 /// Trusts a repository. Its metadata is verified from the given root before anything is committed.
-async fn trust(call: Call, body: TrustRepository) -> Result<Done, Problem> {
+async fn trust(call: Call, body: TrustRepository) -> Result<WriteOutcome, Problem> {
     let repository = Repository {
         url: body.url,
         product: body.product.unwrap_or_else(|| PRODUCT.to_owned()),
@@ -192,9 +203,9 @@ async fn trust(call: Call, body: TrustRepository) -> Result<Done, Problem> {
         cohorts: BTreeSet::new(),
     };
     let from = if repository.metadata.files.is_empty() {
-        Source::Origin
+        MetadataSource::Origin
     } else {
-        Source::Log
+        MetadataSource::Log
     };
     let read = call.api.core.read_repository(repository.clone(), from);
     let read = read.await?;
@@ -210,13 +221,13 @@ async fn trust(call: Call, body: TrustRepository) -> Result<Done, Problem> {
 
 /// Imports metadata into a cluster that cannot reach its repository. It is verified like downloaded
 /// metadata, here and on every host.
-async fn import(call: Call, body: ImportMetadata) -> Result<Done, Problem> {
+async fn import(call: Call, body: ImportMetadata) -> Result<WriteOutcome, Problem> {
     let known = call.read().await?.state.repositories.get(&()).cloned();
     let mut known = known.ok_or(Refusal::NoRepository)?;
     known.metadata.files = body.files;
-    let read = call.api.core.read_repository(known, Source::Log);
+    let read = call.api.core.read_repository(known, MetadataSource::Log);
     let metadata = read.await?.metadata;
-    Ok(call.submit(KeepMetadata { metadata }).await?.into())
+    Ok(call.submit(UpdateMetadata { metadata }).await?.into())
 }
 
 /// The response's code is that of the trust rule that was violated.
@@ -229,21 +240,21 @@ impl From<trust::Error> for Problem {
                 .problem(what)
                 .help(format!("run `aegis-updates roll {by}` instead")),
             Met::Uncertified { version, .. } => {
-                let asked = "each host's certificate requirements are under [origins] in its config.toml";
-                let help = format!("run `aegis-updates release show {version}` for details; {asked}");
+                let hint = "each host's certificate requirements are under [origins] in its config.toml";
+                let help = format!("run `aegis-updates release show {version}` for details; {hint}");
                 Kind::ReleaseRefused.problem(what).help(help)
             }
-            Met::Unread(_) | Met::Builders(_) | Met::Verifiers(_) => Kind::UntrustedRepository
+            Met::Unreadable(_) | Met::Builders(_) | Met::Verifiers(_) => Kind::UntrustedRepository
                 .problem(what)
                 .help("correct the [origins] settings, or the files they refer to, in that host's config.toml"),
             Met::Unsigned { .. }
-            | Met::OtherVersion { .. }
+            | Met::VersionMismatch { .. }
             | Met::Revoked { .. }
-            | Met::TooFar { .. }
-            | Met::OtherPlatform { .. } => Kind::ReleaseRefused.problem(what),
-            Met::Kept(_)
+            | Met::UpgradeStepRequired { .. }
+            | Met::PlatformMismatch { .. } => Kind::ReleaseRefused.problem(what),
+            Met::Io(_)
             | Met::NoRepository
-            | Met::OtherRoot { .. }
+            | Met::RootMismatch { .. }
             | Met::Untrusted { .. }
             | Met::Expired { .. } => Kind::UntrustedRepository.problem(what),
         };

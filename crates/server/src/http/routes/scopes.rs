@@ -3,10 +3,10 @@
 
 use std::pin::pin;
 
-use aegis_updates_api::Done;
-use aegis_updates_api::member::Reading;
-use aegis_updates_api::plans::{Approve, PlanWritten};
-use aegis_updates_api::scopes::{KeepScope, Partitions, Scope, Scopes, ShownScope};
+use aegis_updates_api::WriteOutcome;
+use aegis_updates_api::member::StateRead;
+use aegis_updates_api::plans::{Approve, PlanWriteResponse};
+use aegis_updates_api::scopes::{Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes};
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::scopes;
 use aegis_updates_core::state_machine::commands;
@@ -15,7 +15,7 @@ use aegis_updates_core::state_machine::refusal::Refusal;
 use futures_util::TryStreamExt as _;
 
 use super::export::pages;
-use super::steering::{act, approve_plan};
+use super::steering::{approve_plan, submit_for_plan};
 use crate::http::call::{Call, node_name};
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
@@ -25,7 +25,7 @@ use crate::http::route::routes;
 routes! {
     GET "/scopes" Viewer "List scopes with their nodes, versions and approvers" list, query(READ);
     GET "/scopes/{scope}" Viewer "Get a scope" show;
-    PUT "/scopes/{scope}" Admin "Create or replace a scope" keep;
+    PUT "/scopes/{scope}" Admin "Create or replace a scope" put;
     DELETE "/scopes/{scope}" Admin "Remove a scope" remove;
     POST "/scopes/{scope}/approvals" Approver "Approve the scope's only pending update" approve;
     POST "/scopes/{scope}/rollback" Operator "Roll back the scope's latest update" rollback;
@@ -42,7 +42,7 @@ async fn list(call: Call) -> Result<Scopes, Problem> {
     })
 }
 
-async fn found(call: &Call) -> Result<(Scope, Reading), Problem> {
+async fn found(call: &Call) -> Result<(Scope, StateRead), Problem> {
     let scope = node_name(call.param("scope"))?;
     let reading = call.read().await?;
     let found = reading.state.scopes.get(&scope);
@@ -50,24 +50,24 @@ async fn found(call: &Call) -> Result<(Scope, Reading), Problem> {
     Ok((Scope::of(found, &reading.state), reading))
 }
 
-async fn show(call: Call) -> Result<ShownScope, Problem> {
-    let (scope, Reading { stale_ms, .. }) = found(&call).await?;
-    Ok(ShownScope { scope, stale_ms })
+async fn show(call: Call) -> Result<ScopeResponse, Problem> {
+    let (scope, StateRead { stale_ms, .. }) = found(&call).await?;
+    Ok(ScopeResponse { scope, stale_ms })
 }
 
-async fn approve(call: Call, body: Approve) -> Result<PlanWritten, Problem> {
-    let plan = found(&call).await?.0.to_approve();
+async fn approve(call: Call, body: Approve) -> Result<PlanWriteResponse, Problem> {
+    let plan = found(&call).await?.0.pending_update();
     let plan = plan.map_err(|why| Kind::NoPlanMeant.problem(why))?;
     approve_plan(&call, plan, body).await
 }
 
-async fn rollback(call: Call) -> Result<PlanWritten, Problem> {
-    let (scope, Reading { state, .. }) = found(&call).await?;
-    let unmeant = |why| Kind::NoPlanMeant.problem(why);
-    let plan = scope.newest_begun().map_err(unmeant)?;
+async fn rollback(call: Call) -> Result<PlanWriteResponse, Problem> {
+    let (scope, StateRead { state, .. }) = found(&call).await?;
+    let ambiguous = |why| Kind::NoPlanMeant.problem(why);
+    let plan = scope.last_executed_update().map_err(ambiguous)?;
     let nodes = state.plan(plan)?.nodes.keys();
-    scope.check_own(plan, nodes).map_err(unmeant)?;
-    act(
+    scope.check_contains_nodes(plan, nodes).map_err(ambiguous)?;
+    submit_for_plan(
         &call,
         plan,
         RollBackPlan {
@@ -80,25 +80,25 @@ async fn rollback(call: Call) -> Result<PlanWritten, Problem> {
 }
 
 async fn partitions(call: Call) -> Result<Partitions, Problem> {
-    let (Scope { begun: plan, .. }, Reading { state, .. }) = found(&call).await?;
+    let (Scope { begun: plan, .. }, StateRead { state, .. }) = found(&call).await?;
     let mut records = Vec::new();
     if let Some(id) = plan {
         let first = state.plan(id)?.created_index;
         let mut pages = pin!(pages(&call, first, state.head.journal.last_index));
         while let Some(page) = pages.try_next().await? {
-            let meant = page.iter().filter(|record| {
+            let matching = page.iter().filter(|record| {
                 matches!(record.fact, Fact::CutOff { .. } | Fact::HeardAgain { .. })
                     && record.fact.about().0 == plan
             });
-            records.extend(meant.map(|record| (&**record).into()));
+            records.extend(matching.map(|record| (&**record).into()));
         }
     }
     records.reverse();
     Ok(Partitions { plan, records })
 }
 
-async fn keep(call: Call, body: KeepScope) -> Result<Done, Problem> {
-    let KeepScope {
+async fn put(call: Call, body: PutScopeRequest) -> Result<WriteOutcome, Problem> {
+    let PutScopeRequest {
         nodes,
         approvers,
         rollback,
@@ -109,10 +109,10 @@ async fn keep(call: Call, body: KeepScope) -> Result<Done, Problem> {
         approvers,
         rollback,
     };
-    Ok(call.submit(commands::KeepScope { scope }).await?.into())
+    Ok(call.submit(commands::PutScope { scope }).await?.into())
 }
 
-async fn remove(call: Call) -> Result<Done, Problem> {
+async fn remove(call: Call) -> Result<WriteOutcome, Problem> {
     let name = node_name(call.param("scope"))?;
     Ok(call.submit(DropScope { name }).await?.into())
 }

@@ -9,27 +9,27 @@ use std::time::Duration;
 use aegis_updates_api::member::Consistency;
 use aegis_updates_api::nodes::{NodeVersion, Versions};
 use aegis_updates_api::plan::Plan;
-use aegis_updates_api::plans::{CreatePlan, Execute, PlanWritten, Written};
+use aegis_updates_api::plans::{CreatePlan, Execute, PlanRef, PlanWriteResponse};
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::state_machine::commands::{ExecutePlan, KeepMetadata};
+use aegis_updates_core::state_machine::commands::{ExecutePlan, UpdateMetadata};
 use aegis_updates_core::state_machine::state::Reply;
 use tokio::time::{Instant, timeout_at};
 
-use super::create::{self, Asked};
-use super::executed::Executed;
+use super::create::{self, ValidatedPlan};
+use super::executed::ExecuteResponse;
 use super::plans;
 use crate::control::service::WriteError;
 use crate::http::api::WAIT_MAX;
 use crate::http::call::{Call, Query, duration, plan_id};
 use crate::http::error::Problem;
 use crate::http::parameters::{PLANS, WAIT};
-use crate::http::route::{New, routes};
+use crate::http::route::{Created, routes};
 
 routes! {
     GET "/version" Viewer "Get the version that each node runs" version;
     POST "/plan" Operator "Create a plan" create;
-    POST "/execute" Operator "Execute a plan" execute, query(WAIT), revised();
+    POST "/execute" Operator "Execute a plan" execute, query(WAIT), accepts_if_match();
     GET "/status/{id}" Viewer "Get a plan (alias of /plans/{id})" plans::show;
     GET "/history" Viewer "List plans (alias of /plans)" plans::list, query(PLANS);
 }
@@ -57,16 +57,19 @@ async fn version(call: Call) -> Result<Versions, Problem> {
     })
 }
 
-async fn create(call: Call, body: CreatePlan) -> Result<New<201, PlanWritten>, Problem> {
-    let id = created(&call, create::asked(&call, body).await?).await?;
-    let body = written(&call, id).await;
-    Ok(New { is_new: true, body })
+async fn create(call: Call, body: CreatePlan) -> Result<Created<201, PlanWriteResponse>, Problem> {
+    let id = create_plan(&call, create::validate(&call, body).await?).await?;
+    let body = read_back_plan(&call, id).await;
+    Ok(Created { is_new: true, body })
 }
 
 /// Creates the plan, after storing any newer repository metadata that it needs.
-pub async fn created(call: &Call, Asked { spec, metadata }: Asked) -> Result<PlanId, Problem> {
+pub async fn create_plan(
+    call: &Call,
+    ValidatedPlan { spec, metadata }: ValidatedPlan,
+) -> Result<PlanId, Problem> {
     if let Some(metadata) = metadata {
-        call.submit_beside(KeepMetadata { metadata }).await?;
+        call.submit_unkeyed(UpdateMetadata { metadata }).await?;
     }
     let Reply::Plan { id, .. } = call.submit(spec).await? else {
         // Creating a plan never gives any other reply, so we cannot tell what was committed.
@@ -75,7 +78,7 @@ pub async fn created(call: &Call, Asked { spec, metadata }: Asked) -> Result<Pla
     Ok(id)
 }
 
-async fn execute(call: Call, body: Execute) -> Result<New<202, Executed>, Problem> {
+async fn execute(call: Call, body: Execute) -> Result<Created<202, ExecuteResponse>, Problem> {
     let wait = wait(&call.query)?;
     let plan = plan_id(&body.plan_id)?;
     let revision = body.revision.or(call.if_match()?);
@@ -87,13 +90,13 @@ async fn execute(call: Call, body: Execute) -> Result<New<202, Executed>, Proble
         })
         .await?;
     let is_settled = match wait {
-        Some(limit) => settled(&call, plan, limit).await?,
+        Some(limit) => wait_until_settled(&call, plan, limit).await?,
         None => false,
     };
-    Ok(New {
+    Ok(Created {
         is_new: reply != Reply::Unchanged && !is_settled,
-        body: Executed {
-            written: written(&call, plan).await,
+        body: ExecuteResponse {
+            written: read_back_plan(&call, plan).await,
             has_waited: is_settled,
         },
     })
@@ -101,13 +104,13 @@ async fn execute(call: Call, body: Execute) -> Result<New<202, Executed>, Proble
 
 /// Reads a plan back after a committed write. If that fails, returns only the plan's ID, because
 /// the write itself has succeeded.
-pub async fn written(call: &Call, id: PlanId) -> PlanWritten {
+pub async fn read_back_plan(call: &Call, id: PlanId) -> PlanWriteResponse {
     let shown = call.read_back().await.ok().and_then(|(reading, _)| {
         let plan = reading.state.plans.get(&id)?;
-        Some(Written::Whole(Box::new(Plan::of(plan, &reading.state))))
+        Some(PlanRef::Whole(Box::new(Plan::of(plan, &reading.state))))
     });
-    let plan = shown.unwrap_or(Written::Named { id });
-    PlanWritten { plan }
+    let plan = shown.unwrap_or(PlanRef::Named { id });
+    PlanWriteResponse { plan }
 }
 
 /// Parses `?wait=30s`. `?wait=true` waits for the maximum time.
@@ -120,11 +123,11 @@ fn wait(query: &Query) -> Result<Option<Duration>, Problem> {
 }
 
 /// Waits until the plan has ended or paused. Returns false on timeout or shutdown.
-async fn settled(call: &Call, plan: PlanId, limit: Duration) -> Result<bool, Problem> {
+async fn wait_until_settled(call: &Call, plan: PlanId, limit: Duration) -> Result<bool, Problem> {
     let end = Instant::now() + limit;
-    let mut applied = call.api.core.applied();
+    let mut applied = call.api.core.watch_applied();
     loop {
-        if rests(call, plan).await? {
+        if has_settled(call, plan).await? {
             return Ok(true);
         }
         match timeout_at(end, applied.changed()).await {
@@ -139,7 +142,7 @@ async fn settled(call: &Call, plan: PlanId, limit: Duration) -> Result<bool, Pro
 ///
 /// The state is dropped on return. It is copy-on-write, so holding it during the wait would make
 /// the next log entry copy it.
-async fn rests(call: &Call, plan: PlanId) -> Result<bool, Problem> {
+async fn has_settled(call: &Call, plan: PlanId) -> Result<bool, Problem> {
     let reading = call.api.core.read(Consistency::Local).await?;
     let status = reading.state.plans.get(&plan).map(|plan| &plan.status);
     Ok(status.is_some_and(|status| status.is_final() || matches!(status, Status::Paused { .. })))

@@ -5,7 +5,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use aegis_updates_api::{Done, PREFIX, random};
+use aegis_updates_api::{PREFIX, WriteOutcome, random};
 use aegis_updates_core::base::digest::Digest;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Response, header};
@@ -14,17 +14,17 @@ use crate::http::call::Call;
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 use crate::http::middleware::auth;
-use crate::http::route::{Form, Respond, routes};
+use crate::http::route::{Respond, ResponseSpec, routes};
 
 /// The session lifetime in seconds, enough for a working day. A session also ends when its token
 /// does.
-const LASTS_S: u64 = 12 * 3_600;
+const SESSION_TTL_S: u64 = 12 * 3_600;
 /// The maximum number of sessions per token, which a whole team may share. Beyond this, the token's
 /// oldest session is ended.
-const OF_ONE_TOKEN_MAX: usize = 256;
+const SESSIONS_PER_TOKEN_MAX: usize = 256;
 /// The header that the web page sends with writes. Browsers do not let other sites send it without
 /// CORS permission.
-const BY_PAGE: &str = "x-aegis-updates";
+const CSRF_HEADER: &str = "x-aegis-updates";
 
 routes! {
     POST "/session" Viewer "Exchange the request's token for a browser session cookie" sign_in, query(&[]);
@@ -33,17 +33,17 @@ routes! {
 
 /// This daemon's open sessions, oldest first.
 #[derive(Default)]
-pub struct Sessions(Mutex<Vec<Open>>);
+pub struct Sessions(Mutex<Vec<OpenSession>>);
 
 /// An open session. Only hashes of the cookie and the token are stored.
-struct Open {
+struct OpenSession {
     cookie: Digest,
     token: Digest,
     ends_wall_ms: u64,
 }
 
 /// A response that sets or clears the session cookie.
-struct Session {
+struct SetCookie {
     cookie: String,
 }
 
@@ -59,16 +59,16 @@ impl Sessions {
     fn open(&self, cookie: Digest, token: Digest, wall_ms: u64) {
         let mut all = self.all();
         all.retain(|open| wall_ms < open.ends_wall_ms);
-        let is_same = |open: &Open| open.token == token;
-        if all.iter().filter(|open| is_same(open)).count() >= OF_ONE_TOKEN_MAX
+        let is_same = |open: &OpenSession| open.token == token;
+        if all.iter().filter(|open| is_same(open)).count() >= SESSIONS_PER_TOKEN_MAX
             && let Some(oldest) = all.iter().position(is_same)
         {
             all.remove(oldest);
         }
-        all.push(Open {
+        all.push(OpenSession {
             cookie,
             token,
-            ends_wall_ms: wall_ms.saturating_add(LASTS_S * 1_000),
+            ends_wall_ms: wall_ms.saturating_add(SESSION_TTL_S * 1_000),
         });
     }
 
@@ -76,46 +76,46 @@ impl Sessions {
         self.all().retain(|open| Some(open.cookie) != cookie);
     }
 
-    fn all(&self) -> MutexGuard<'_, Vec<Open>> {
+    fn all(&self) -> MutexGuard<'_, Vec<OpenSession>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-async fn sign_in(call: Call) -> Result<Session, Problem> {
+async fn sign_in(call: Call) -> Result<SetCookie, Problem> {
     let (api, headers) = (&call.api, &call.headers);
-    api.names.check(headers)?;
+    api.allowed_hosts.check(headers)?;
     let missing = || Kind::Unauthorized.problem("the request has no token");
     let token = auth::bearer(headers)?.ok_or_else(missing)?;
     let secret = random::hexadecimal::<32>();
     // The new cookie replaces the browser's current one, so end that session.
-    api.sessions.end(sent(headers));
+    api.sessions.end(cookie_hash(headers));
     let hash = Digest::of(secret.as_bytes());
     api.sessions.open(hash, token.hash(), api.core.wall_ms());
-    let mut cookie = cookie(headers, &secret, LASTS_S);
+    let mut cookie = cookie(headers, &secret, SESSION_TTL_S);
     // Cookies are not scoped by scheme. Without `Secure`, the browser would also send this one to
     // any plaintext server on the same host.
-    let origin = said(headers, header::ORIGIN.as_str());
+    let origin = header_text(headers, header::ORIGIN.as_str());
     if origin.is_some_and(|origin| origin.starts_with("https://")) {
         cookie.push_str("; Secure");
     }
-    Ok(Session { cookie })
+    Ok(SetCookie { cookie })
 }
 
-async fn sign_out(call: Call) -> Result<Session, Problem> {
-    call.api.sessions.end(sent(&call.headers));
+async fn sign_out(call: Call) -> Result<SetCookie, Problem> {
+    call.api.sessions.end(cookie_hash(&call.headers));
     let cookie = cookie(&call.headers, "", 0);
-    Ok(Session { cookie })
+    Ok(SetCookie { cookie })
 }
 
-fn cookie(headers: &HeaderMap, value: &str, lasts_s: u64) -> String {
+fn cookie(headers: &HeaderMap, value: &str, max_age_s: u64) -> String {
     let name = name(headers);
-    format!("{name}={value}; Path={PREFIX}; Max-Age={lasts_s}; HttpOnly; SameSite=Strict")
+    format!("{name}={value}; Path={PREFIX}; Max-Age={max_age_s}; HttpOnly; SameSite=Strict")
 }
 
 /// Returns the cookie's name, which includes the port. Cookies are not scoped by port, so tunnels
 /// to two daemons would otherwise overwrite each other's cookie.
 fn name(headers: &HeaderMap) -> String {
-    let host = said(headers, header::HOST.as_str());
+    let host = header_text(headers, header::HOST.as_str());
     match host.and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok()) {
         Some(port) => format!("aegis-updates-{port}"),
         None => "aegis-updates".to_owned(),
@@ -123,7 +123,7 @@ fn name(headers: &HeaderMap) -> String {
 }
 
 /// Returns the hash of the request's session cookie.
-fn sent(headers: &HeaderMap) -> Option<Digest> {
+fn cookie_hash(headers: &HeaderMap) -> Option<Digest> {
     let ours = name(headers);
     let lines = headers.get_all(header::COOKIE).into_iter();
     let cookies = lines.filter_map(|line| line.to_str().ok());
@@ -135,17 +135,18 @@ fn sent(headers: &HeaderMap) -> Option<Digest> {
 
 /// Returns the hash of the session cookie that authenticates a request. The cookie is ignored if
 /// the request has an `Authorization` header.
-pub fn of(headers: &HeaderMap) -> Option<Digest> {
-    sent(headers).filter(|_| !headers.contains_key(header::AUTHORIZATION))
+pub fn authenticating_cookie(headers: &HeaderMap) -> Option<Digest> {
+    cookie_hash(headers).filter(|_| !headers.contains_key(header::AUTHORIZATION))
 }
 
 /// Protects against cross-site request forgery. A browser attaches the cookie to requests from any
 /// page, so a write must have the page's custom header and an `Origin` that matches `Host`.
-pub fn check_page(headers: &HeaderMap) -> Result<(), Problem> {
-    let host = said(headers, header::HOST.as_str());
-    let origin = said(headers, header::ORIGIN.as_str()).and_then(|origin| origin.split_once("://"));
-    let is_here = origin.is_some_and(|(_, origin)| Some(origin) == host);
-    if headers.contains_key(BY_PAGE) && is_here {
+pub fn check_same_origin(headers: &HeaderMap) -> Result<(), Problem> {
+    let host = header_text(headers, header::HOST.as_str());
+    let origin =
+        header_text(headers, header::ORIGIN.as_str()).and_then(|origin| origin.split_once("://"));
+    let is_same_origin = origin.is_some_and(|(_, origin)| Some(origin) == host);
+    if headers.contains_key(CSRF_HEADER) && is_same_origin {
         return Ok(());
     }
     let what = "a write that uses a session cookie must come from this daemon's web page";
@@ -153,17 +154,17 @@ pub fn check_page(headers: &HeaderMap) -> Result<(), Problem> {
     Err(Kind::Forbidden.problem(what).help(help))
 }
 
-fn said<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-impl Respond for Session {
-    fn form() -> Form {
-        Done::form()
+impl Respond for SetCookie {
+    fn response_spec() -> ResponseSpec {
+        WriteOutcome::response_spec()
     }
 
     fn respond(self) -> Response<Body> {
-        let mut response = Done { changed: true }.respond();
+        let mut response = WriteOutcome { changed: true }.respond();
         if let Ok(cookie) = HeaderValue::from_str(&self.cookie) {
             response.headers_mut().insert(header::SET_COOKIE, cookie);
         }
@@ -176,16 +177,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_ends_with_its_time_or_for_newer_ones_of_its_own_token() {
+    fn sessions_expire_and_are_evicted_per_token() {
         let sessions = Sessions::default();
         let (ours, theirs) = (Digest::of(b"ours"), Digest::of(b"theirs"));
         let cookie = |number: usize| Digest::of(&number.to_be_bytes());
         sessions.open(cookie(0), ours, 0);
-        for number in 1..=OF_ONE_TOKEN_MAX + 1 {
+        for number in 1..=SESSIONS_PER_TOKEN_MAX + 1 {
             sessions.open(cookie(number), theirs, 0);
         }
         let found = [0, 1, 2].map(|number| sessions.token(&cookie(number), 1));
         assert_eq!(found, [Some(ours), None, Some(theirs)]);
-        assert_eq!(sessions.token(&cookie(0), LASTS_S * 1_000), None);
+        assert_eq!(sessions.token(&cookie(0), SESSION_TTL_S * 1_000), None);
     }
 }

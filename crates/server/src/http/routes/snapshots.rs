@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_api::Done;
-use aegis_updates_api::snapshots::{ProposeSnapshot, ShownSnapshot, Snapshot, Snapshots};
+use aegis_updates_api::WriteOutcome;
+use aegis_updates_api::snapshots::{ProposeSnapshot, Snapshot, Snapshots, StateSnapshotResponse};
 use aegis_updates_core::base::ids::SnapshotId;
 use aegis_updates_core::state_machine::commands::AbortSnapshot;
 use aegis_updates_core::state_machine::refusal::Refusal;
@@ -12,11 +12,11 @@ use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_core::state_machine::{commands, records, snapshots};
 
 use crate::control::service::WriteError;
-use crate::http::call::{Call, clipped};
+use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 use crate::http::parameters::READ;
-use crate::http::route::{New, routes};
+use crate::http::route::{Created, routes};
 
 routes! {
     GET "/snapshots" Viewer "List state snapshots and report whether one is in progress" list, query(READ);
@@ -46,7 +46,10 @@ async fn status(call: Call) -> Result<Snapshots, Problem> {
     Ok(all)
 }
 
-async fn propose(call: Call, body: ProposeSnapshot) -> Result<New<201, ShownSnapshot>, Problem> {
+async fn propose(
+    call: Call,
+    body: ProposeSnapshot,
+) -> Result<Created<201, StateSnapshotResponse>, Problem> {
     let command = commands::ProposeSnapshot {
         epoch: body.epoch,
         expected: body.digest,
@@ -64,24 +67,24 @@ async fn propose(call: Call, body: ProposeSnapshot) -> Result<New<201, ShownSnap
     };
     // This member may not have applied the proposal yet.
     let known = known.ok_or(WriteError::OutcomeUnknown)?;
-    Ok(New {
+    Ok(Created {
         is_new: true,
-        body: ShownSnapshot {
+        body: StateSnapshotResponse {
             snapshot: Snapshot::of(known, &reading.state),
         },
     })
 }
 
-async fn show(call: Call) -> Result<ShownSnapshot, Problem> {
+async fn show(call: Call) -> Result<StateSnapshotResponse, Problem> {
     let snapshot = id(&call)?;
     let state = call.read().await?.state;
     let known = state.snapshots.get(&snapshot);
     let known = known.ok_or(Refusal::UnknownSnapshot { snapshot })?;
     let snapshot = Snapshot::of(known, &state);
-    Ok(ShownSnapshot { snapshot })
+    Ok(StateSnapshotResponse { snapshot })
 }
 
-async fn abort(call: Call) -> Result<Done, Problem> {
+async fn abort(call: Call) -> Result<WriteOutcome, Problem> {
     let snapshot = id(&call)?;
     Ok(call.submit(AbortSnapshot { snapshot }).await?.into())
 }
@@ -89,7 +92,7 @@ async fn abort(call: Call) -> Result<Done, Problem> {
 fn id(call: &Call) -> Result<SnapshotId, Problem> {
     let text = call.param("snapshot");
     text.parse().map_err(|_| {
-        let what = format!("`{}` is not a valid snapshot ID", clipped(text));
+        let what = format!("`{}` is not a valid snapshot ID", truncate_input(text));
         Kind::MalformedParameter
             .problem(what)
             .help("use an ID such as s-3; run `aegis-updates snapshot list` to see the snapshots")

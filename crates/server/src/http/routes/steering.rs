@@ -3,9 +3,9 @@
 //!
 //! A repeated request that changes nothing also returns 200.
 
-use aegis_updates_api::member::Reading;
+use aegis_updates_api::member::StateRead;
 use aegis_updates_api::plan::Plan;
-use aegis_updates_api::plans::{Approve, PlanWritten, Restorable, Resume, RollBack};
+use aegis_updates_api::plans::{Approve, PlanWriteResponse, Restorable, Resume, RollBack};
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::plans::approval::statement;
 use aegis_updates_core::state_machine::commands::plan::restore_backups;
@@ -17,8 +17,8 @@ use aegis_updates_core::state_machine::state::Reply;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::seed::written;
-use crate::http::call::{Call, clipped, named_nodes};
+use super::seed::read_back_plan;
+use crate::http::call::{Call, parse_node_names, truncate_input};
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
 use crate::http::route::routes;
@@ -28,7 +28,7 @@ routes! {
     POST "/plans/{id}/approvals" Approver "Approve a plan that another operator created" approve;
     POST "/plans/{id}/pause" Operator "Pause a plan before its next node" pause;
     POST "/plans/{id}/overrides/{gate}" Admin "Override a check that blocks the plan" override_gate;
-    DELETE "/plans/{id}/overrides/{gate}" Admin "Remove the override of a check" heed_gate;
+    DELETE "/plans/{id}/overrides/{gate}" Admin "Remove the override of a check" remove_override;
     POST "/plans/{id}/resume" Operator "Resume a paused plan" resume;
     POST "/plans/{id}/cancel" Operator "Cancel a plan without rolling back updated nodes" cancel;
     POST "/plans/{id}/rollback" Operator "Roll back a plan" rollback;
@@ -55,15 +55,15 @@ struct Approvals {
 
 async fn approvals(call: Call) -> Result<Approvals, Problem> {
     let id = call.plan()?;
-    let Reading { state, stale_ms } = call.read().await?;
+    let StateRead { state, stale_ms } = call.read().await?;
     let plan = state.plan(id)?;
     let signed = state.head.cluster.as_ref().zip(plan.release.as_ref());
-    let shown = Plan::of(plan, &state);
+    let api_plan = Plan::of(plan, &state);
     Ok(Approvals {
         revision: plan.revision,
-        approved_by: shown.approved_by,
-        needed: shown.approvals_needed,
-        missing: shown.approvals_missing,
+        approved_by: api_plan.approved_by,
+        needed: api_plan.approvals_needed,
+        missing: api_plan.approvals_missing,
         statement: signed.map(|(cluster, release)| {
             statement(&cluster.id, id, plan.revision, release, plan.data.as_ref())
         }),
@@ -71,7 +71,7 @@ async fn approvals(call: Call) -> Result<Approvals, Problem> {
     })
 }
 
-async fn approve(call: Call, body: Approve) -> Result<PlanWritten, Problem> {
+async fn approve(call: Call, body: Approve) -> Result<PlanWriteResponse, Problem> {
     approve_plan(&call, call.plan()?, body).await
 }
 
@@ -79,32 +79,32 @@ pub(crate) async fn approve_plan(
     call: &Call,
     plan: PlanId,
     body: Approve,
-) -> Result<PlanWritten, Problem> {
+) -> Result<PlanWriteResponse, Problem> {
     let command = ApprovePlan {
         plan,
         revision: body.revision,
         signature: body.signature,
     };
-    act(call, plan, command).await
+    submit_for_plan(call, plan, command).await
 }
 
-async fn pause(call: Call) -> Result<PlanWritten, Problem> {
+async fn pause(call: Call) -> Result<PlanWriteResponse, Problem> {
     let plan = call.plan()?;
-    act(&call, plan, PausePlan { plan }).await
+    submit_for_plan(&call, plan, PausePlan { plan }).await
 }
 
-async fn override_gate(call: Call) -> Result<PlanWritten, Problem> {
-    overridden(call, false).await
+async fn override_gate(call: Call) -> Result<PlanWriteResponse, Problem> {
+    set_override(call, false).await
 }
 
-async fn heed_gate(call: Call) -> Result<PlanWritten, Problem> {
-    overridden(call, true).await
+async fn remove_override(call: Call) -> Result<PlanWriteResponse, Problem> {
+    set_override(call, true).await
 }
 
-async fn overridden(call: Call, withdrawn: bool) -> Result<PlanWritten, Problem> {
+async fn set_override(call: Call, withdrawn: bool) -> Result<PlanWriteResponse, Problem> {
     let (plan, name) = (call.plan()?, call.param("gate"));
     let gate = serde_json::from_value(name.into()).map_err(|error| {
-        let what = format!("unknown check `{}`", clipped(name));
+        let what = format!("unknown check `{}`", truncate_input(name));
         Kind::MalformedParameter
             .problem(what)
             .help(error.to_string())
@@ -114,27 +114,27 @@ async fn overridden(call: Call, withdrawn: bool) -> Result<PlanWritten, Problem>
         gate,
         withdrawn,
     };
-    act(&call, plan, command).await
+    submit_for_plan(&call, plan, command).await
 }
 
-async fn resume(call: Call, body: Resume) -> Result<PlanWritten, Problem> {
+async fn resume(call: Call, body: Resume) -> Result<PlanWriteResponse, Problem> {
     let plan = call.plan()?;
     let direction = body.direction.map(Into::into);
-    act(&call, plan, ResumePlan { plan, direction }).await
+    submit_for_plan(&call, plan, ResumePlan { plan, direction }).await
 }
 
-async fn cancel(call: Call) -> Result<PlanWritten, Problem> {
+async fn cancel(call: Call) -> Result<PlanWriteResponse, Problem> {
     let plan = call.plan()?;
-    act(&call, plan, CancelPlan { plan }).await
+    submit_for_plan(&call, plan, CancelPlan { plan }).await
 }
 
 /// Rolls back an active plan. For a plan that has ended, starts a new rollback plan and returns
 /// that.
-async fn rollback(call: Call, body: RollBack) -> Result<PlanWritten, Problem> {
+async fn rollback(call: Call, body: RollBack) -> Result<PlanWriteResponse, Problem> {
     let plan = call.plan()?;
-    let nodes = body.nodes.as_deref().map(named_nodes).transpose()?;
+    let nodes = body.nodes.as_deref().map(parse_node_names).transpose()?;
     let data = super::create::data_policy(&call, &body.accept_loss, body.skip_rehearsal).await?;
-    act(&call, plan, RollBackPlan { plan, nodes, data }).await
+    submit_for_plan(&call, plan, RollBackPlan { plan, nodes, data }).await
 }
 
 async fn restorable(call: Call) -> Result<Restorable, Problem> {
@@ -144,31 +144,31 @@ async fn restorable(call: Call) -> Result<Restorable, Problem> {
 }
 
 /// Starts a rollback plan that also restores the database backups, and returns it.
-async fn restore(call: Call) -> Result<PlanWritten, Problem> {
+async fn restore(call: Call) -> Result<PlanWriteResponse, Problem> {
     let plan = call.plan()?;
-    act(&call, plan, RestoreBackups { plan }).await
+    submit_for_plan(&call, plan, RestoreBackups { plan }).await
 }
 
-async fn retry(call: Call) -> Result<PlanWritten, Problem> {
+async fn retry(call: Call) -> Result<PlanWriteResponse, Problem> {
     let (plan, node) = (call.plan()?, call.node()?);
-    act(&call, plan, RetryNode { plan, node }).await
+    submit_for_plan(&call, plan, RetryNode { plan, node }).await
 }
 
-async fn skip(call: Call) -> Result<PlanWritten, Problem> {
+async fn skip(call: Call) -> Result<PlanWriteResponse, Problem> {
     let (plan, node) = (call.plan()?, call.node()?);
-    act(&call, plan, SkipNode { plan, node }).await
+    submit_for_plan(&call, plan, SkipNode { plan, node }).await
 }
 
 /// Submits a command for `plan` and returns the resulting plan.
-pub(crate) async fn act(
+pub(crate) async fn submit_for_plan(
     call: &Call,
     plan: PlanId,
     command: impl Into<Command>,
-) -> Result<PlanWritten, Problem> {
-    let about = match call.submit(command).await? {
+) -> Result<PlanWriteResponse, Problem> {
+    let affected = match call.submit(command).await? {
         // Rolling back a plan that has ended creates a new plan.
         Reply::Plan { id, .. } => id,
         _ => plan,
     };
-    Ok(written(call, about).await)
+    Ok(read_back_plan(call, affected).await)
 }

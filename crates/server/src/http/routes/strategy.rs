@@ -19,7 +19,7 @@ pub async fn strategy(call: &Call, mut given: Value) -> Result<Strategy, Problem
         };
         let share: Share = text.parse().map_err(malformed)?;
         let nodes = call.read().await?.state.nodes.len();
-        given["max_unavailable"] = AtOnce::Share(share).of(nodes).into();
+        given["max_unavailable"] = AtOnce::Share(share).resolve(nodes).into();
     }
     if let Some(Value::Object(deadlines)) = given.get_mut("deadlines") {
         translate_drain_then(deadlines)?;
@@ -52,14 +52,14 @@ fn translate_drain_then(deadlines: &mut Map<String, Value>) -> Result<(), Proble
 
 /// Applies a partial `deadlines` object to a plan's current deadlines. Omitted fields keep their
 /// values.
-pub fn changed(known: &Deadlines, given: Value) -> Result<Deadlines, Problem> {
-    let mut whole = serde_json::to_value(known).unwrap_or_default();
-    check_durations(&whole, &given)?;
-    match (&mut whole, given) {
-        (Value::Object(whole), Value::Object(given)) => whole.extend(given),
-        (whole, given) => *whole = given,
+pub fn merge_deadlines(current: &Deadlines, given: Value) -> Result<Deadlines, Problem> {
+    let mut merged = serde_json::to_value(current).unwrap_or_default();
+    check_durations(&merged, &given)?;
+    match (&mut merged, given) {
+        (Value::Object(merged), Value::Object(given)) => merged.extend(given),
+        (merged, given) => *merged = given,
     }
-    serde_json::from_value(whole).map_err(|error| malformed_body(&error))
+    serde_json::from_value(merged).map_err(|error| malformed_body(&error))
 }
 
 /// Validates every field whose default is a duration, so that a bad value gets the

@@ -3,9 +3,9 @@
 //! A secret is generated here and returned once, in the response to the request that generated it.
 //! A repeated request gets `replayed: true` and no secret.
 
-use aegis_updates_api::tokens::{CreateToken, Lasting, Token, TokenMade, Tokens, Whoami};
+use aegis_updates_api::tokens::{CreateToken, Token, TokenMade, TokenTtl, Tokens, Whoami};
 use aegis_updates_api::when::rfc3339;
-use aegis_updates_api::{Done, random};
+use aegis_updates_api::{WriteOutcome, random};
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::secret::{JoinTicket, Secret};
 use aegis_updates_core::access::token::Permission;
@@ -16,16 +16,16 @@ use aegis_updates_core::state_machine::commands;
 use aegis_updates_core::state_machine::commands::{RevokeToken, RotateToken};
 use aegis_updates_core::state_machine::state::Reply;
 
-use crate::control::service::{Source, WriteError};
-use crate::http::call::{Call, clipped, duration, node_name};
+use crate::control::service::{MetadataSource, WriteError};
+use crate::http::call::{Call, duration, node_name, truncate_input};
 use crate::http::error::Problem;
 use crate::http::kind::Kind;
-use crate::http::route::{New, routes};
+use crate::http::route::{Created, routes};
 
 /// The longest token lifetime. A forgotten token that never expires is likely to leak eventually.
 const TTL_MAX: Millis = Millis::seconds(366 * 86_400);
 
-type Made = New<201, TokenMade>;
+type TokenResponse = Created<201, TokenMade>;
 
 routes! {
     GET "/tokens" Admin "List tokens, without their secrets" list;
@@ -48,7 +48,7 @@ async fn list(call: Call) -> Result<Tokens, Problem> {
     })
 }
 
-async fn create(call: Call, body: CreateToken) -> Result<Made, Problem> {
+async fn create(call: Call, body: CreateToken) -> Result<TokenResponse, Problem> {
     let role: Role = body
         .role
         .parse()
@@ -68,7 +68,7 @@ async fn create(call: Call, body: CreateToken) -> Result<Made, Problem> {
     register(&call, command, secret.reveal().to_owned()).await
 }
 
-async fn rotate(call: Call, body: Lasting) -> Result<Made, Problem> {
+async fn rotate(call: Call, body: TokenTtl) -> Result<TokenResponse, Problem> {
     let secret = Secret::from_random(random::bytes());
     let (id, hash) = (token_id(call.param("token"))?, secret.hash());
     let command = RotateToken {
@@ -77,15 +77,15 @@ async fn rotate(call: Call, body: Lasting) -> Result<Made, Problem> {
         ttl_ms: ttl(body.ttl.as_deref(), TOKEN_TTL)?,
     };
     call.submit(command).await?;
-    shown(&call, id, hash, secret.reveal().to_owned()).await
+    token_response(&call, id, hash, secret.reveal().to_owned()).await
 }
 
-async fn create_join(call: Call, body: Lasting) -> Result<Made, Problem> {
+async fn create_join(call: Call, body: TokenTtl) -> Result<TokenResponse, Problem> {
     let identity = call.api.core.identity();
     let known = call.read().await?.state.repositories.get(&()).cloned();
     let releases = match known {
         Some(known) => {
-            let read = call.api.core.read_repository(known, Source::Roots);
+            let read = call.api.core.read_repository(known, MetadataSource::Roots);
             Some(read.await?.root)
         }
         None => None,
@@ -110,17 +110,22 @@ async fn register(
     call: &Call,
     command: commands::CreateToken,
     secret: String,
-) -> Result<Made, Problem> {
+) -> Result<TokenResponse, Problem> {
     let (id, hash) = (command.id.clone(), command.hash);
     let id = match call.submit(command).await? {
         Reply::Token { id } => id,
         _ => id,
     };
-    shown(call, id, hash, secret).await
+    token_response(call, id, hash, secret).await
 }
 
 /// Builds the response. It includes the secret only if the stored token has that secret's hash.
-async fn shown(call: &Call, id: String, hash: Digest, secret: String) -> Result<Made, Problem> {
+async fn token_response(
+    call: &Call,
+    id: String,
+    hash: Digest,
+    secret: String,
+) -> Result<TokenResponse, Problem> {
     // A repeated request resolves to the first request's token, whose secret was not stored.
     let (reading, confirmed) = call.read_back().await?;
     let token = reading.state.tokens.get(&id);
@@ -134,10 +139,10 @@ async fn shown(call: &Call, id: String, hash: Digest, secret: String) -> Result<
         replayed: !is_new,
         expires_at: token.and_then(|token| rfc3339(token.expires_wall_ms)),
     };
-    Ok(New { is_new, body })
+    Ok(Created { is_new, body })
 }
 
-async fn revoke(call: Call) -> Result<Done, Problem> {
+async fn revoke(call: Call) -> Result<WriteOutcome, Problem> {
     let id = token_id(call.param("token"))?;
     Ok(call.submit(RevokeToken { id }).await?.into())
 }
@@ -160,7 +165,10 @@ fn ttl(given: Option<&str>, default: Millis) -> Result<u64, Problem> {
 /// the journal.
 fn token_id(text: &str) -> Result<String, Problem> {
     let name = node_name(text).map_err(|_| {
-        Kind::MalformedTokenId.problem(format!("`{}` is not a valid token ID", clipped(text)))
+        Kind::MalformedTokenId.problem(format!(
+            "`{}` is not a valid token ID",
+            truncate_input(text)
+        ))
     })?;
     Ok(name.to_string())
 }

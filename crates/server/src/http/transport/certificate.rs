@@ -19,21 +19,21 @@ use tokio_rustls::TlsAcceptor;
 pub struct Certificate {
     certificate: PathBuf,
     key: PathBuf,
-    now: RwLock<Read>,
+    current: RwLock<LoadedPair>,
 }
 
 #[derive(Debug, Clone)]
-struct Read {
+struct LoadedPair {
     chain: Vec<CertificateDer<'static>>,
-    signs: Arc<CertifiedKey>,
-    until: Option<SystemTime>,
+    certified_key: Arc<CertifiedKey>,
+    expires: Option<SystemTime>,
 }
 
 impl Certificate {
     /// Loads the certificate and key. The error names the file at fault. Blocks on file I/O.
     pub fn read(certificate: &Path, key: &Path) -> Result<Arc<Self>, String> {
         Ok(Arc::new(Self {
-            now: RwLock::new(Read::both(certificate, key)?),
+            current: RwLock::new(LoadedPair::load(certificate, key)?),
             certificate: certificate.to_owned(),
             key: key.to_owned(),
         }))
@@ -43,15 +43,15 @@ impl Certificate {
     /// only one of the files has been replaced so far, the current pair stays in use. Blocks on
     /// file I/O.
     pub fn refresh(&self) -> Result<bool, String> {
-        let read = Read::both(&self.certificate, &self.key)?;
-        let mut now = self.now.write().map_err(|error| error.to_string())?;
+        let read = LoadedPair::load(&self.certificate, &self.key)?;
+        let mut now = self.current.write().map_err(|error| error.to_string())?;
         let is_new = now.chain != read.chain;
         *now = read;
         Ok(is_new)
     }
 
     pub fn expiry(&self) -> Option<SystemTime> {
-        self.now.read().ok()?.until
+        self.current.read().ok()?.expires
     }
 
     pub fn acceptor(self: &Arc<Self>) -> Result<TlsAcceptor, String> {
@@ -66,32 +66,36 @@ impl Certificate {
     }
 }
 
-impl Read {
-    fn both(certificate: &Path, key: &Path) -> Result<Self, String> {
-        let wrong = |path: &Path, error: String| format!("{}: {error}", path.display());
+impl LoadedPair {
+    fn load(certificate: &Path, key: &Path) -> Result<Self, String> {
+        let file_error = |path: &Path, error: String| format!("{}: {error}", path.display());
         let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(certificate)
-            .map_err(|error| wrong(certificate, error.to_string()))?
+            .map_err(|error| file_error(certificate, error.to_string()))?
             .collect();
-        let chain = chain.map_err(|error| wrong(certificate, error.to_string()))?;
+        let chain = chain.map_err(|error| file_error(certificate, error.to_string()))?;
         let secret = PrivateKeyDer::from_pem_file(key);
-        let secret = secret.map_err(|error| wrong(key, error.to_string()))?;
-        let signs = CertifiedKey::from_der(chain.clone(), secret, &aws_lc_rs::default_provider());
-        let signs = signs.map_err(|error| {
+        let secret = secret.map_err(|error| file_error(key, error.to_string()))?;
+        let certified_key =
+            CertifiedKey::from_der(chain.clone(), secret, &aws_lc_rs::default_provider());
+        let certified_key = certified_key.map_err(|error| {
             let both = format!("{} and {}", certificate.display(), key.display());
             format!("{both}: {error}")
         })?;
         let pem = std::fs::read_to_string(certificate);
         Ok(Self {
             chain,
-            signs: Arc::new(signs),
-            until: pem.ok().and_then(|pem| pki::expiry(&pem)),
+            certified_key: Arc::new(certified_key),
+            expires: pem.ok().and_then(|pem| pki::expiry(&pem)),
         })
     }
 }
 
 impl ResolvesServerCert for Certificate {
     fn resolve(&self, _client: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.now.read().ok().map(|now| now.signs.clone())
+        self.current
+            .read()
+            .ok()
+            .map(|now| now.certified_key.clone())
     }
 }
 
@@ -104,7 +108,7 @@ mod tests {
     /// Writes a new certificate and key with an external tool, one file after the other, as a
     /// renewal does.
     fn write(certificate: &Path, key: &Path) {
-        let made = Command::new("openssl")
+        let output = Command::new("openssl")
             .args([
                 "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=x", "-out",
             ])
@@ -112,22 +116,22 @@ mod tests {
             .arg("-keyout")
             .arg(key)
             .output();
-        assert!(made.unwrap().status.success());
+        assert!(output.unwrap().status.success());
     }
 
     #[test]
-    fn certificate_renewed_new_files_are_used_and_half_a_pair_is_not() {
+    fn refresh_loads_renewed_pair_and_rejects_mismatched_files() {
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name);
         write(&at("pem"), &at("key"));
         write(&at("new.pem"), &at("new.key"));
         let served = Certificate::read(&at("pem"), &at("key")).unwrap();
-        let now = || served.now.read().unwrap().chain.clone();
+        let now = || served.current.read().unwrap().chain.clone();
         let before = now();
         assert_eq!(served.refresh(), Ok(false));
         std::fs::rename(at("new.pem"), at("pem")).unwrap();
-        let wrong = served.refresh().unwrap_err();
-        assert!(wrong.contains("key"), "{wrong}");
+        let file_error = served.refresh().unwrap_err();
+        assert!(file_error.contains("key"), "{file_error}");
         assert_eq!(now(), before);
         std::fs::rename(at("new.key"), at("key")).unwrap();
         assert_eq!(served.refresh(), Ok(true));

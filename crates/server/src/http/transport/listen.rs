@@ -21,12 +21,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
-use super::patience::{Patient, STALL_MAX};
-use crate::http::middleware::auth::Entrance;
+use super::patience::{STALL_TIMEOUT, WriteTimeout};
+use crate::http::middleware::auth::ListenerKind;
 use crate::http::middleware::person;
 
 /// The timeout for the TLS handshake, and for reading a request's headers.
-const HEADER_TIME_MAX: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADERS_MAX: usize = 16 * 1024;
 /// The maximum number of open connections, each of which costs a task. Further connections wait in
 /// the kernel's backlog.
@@ -35,7 +35,7 @@ const CONNECTIONS_MAX: usize = 1_024;
 /// to close.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long in-flight responses get to finish when the daemon stops.
-const DRAIN_TIME: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves until `stop` is cancelled, then lets in-flight responses finish.
 pub async fn serve_tcp(
@@ -44,19 +44,19 @@ pub async fn serve_tcp(
     router: Router,
     stop: CancellationToken,
 ) {
-    let server = Server::new(router, Entrance::Network, stop);
+    let server = Server::new(router, ListenerKind::Network, stop);
     loop {
         let Some((permit, (stream, _))) = server.next(|| listener.accept()).await else {
             break;
         };
         let _ = stream.set_nodelay(true);
-        let stream = Patient::new(stream, STALL_MAX);
+        let stream = WriteTimeout::new(stream, STALL_TIMEOUT);
         let (server, tls) = (server.clone(), tls.clone());
         server.tasks.clone().spawn(async move {
             match tls {
                 None => server.serve(stream).await,
                 Some(tls) => {
-                    if let Ok(Ok(stream)) = timeout(HEADER_TIME_MAX, tls.accept(stream)).await {
+                    if let Ok(Ok(stream)) = timeout(HEADER_TIMEOUT, tls.accept(stream)).await {
                         server.serve(stream).await;
                     }
                 }
@@ -64,42 +64,42 @@ pub async fn serve_tcp(
             drop(permit);
         });
     }
-    server.end().await;
+    server.shutdown().await;
 }
 
 /// Like `serve_tcp`, for the control socket. Any process that can open the socket acts as the host.
 pub async fn serve_unix(listener: UnixListener, router: Router, stop: CancellationToken) {
-    let nobody = Entrance::ControlSocket { person: None };
-    let server = Server::new(router, nobody, stop);
+    let anonymous = ListenerKind::ControlSocket { login_name: None };
+    let server = Server::new(router, anonymous, stop);
     loop {
         let Some((permit, (stream, _))) = server.next(|| listener.accept()).await else {
             break;
         };
         let mut server = server.clone();
         server.tasks.clone().spawn(async move {
-            let person = person::logged_in(&stream).await;
-            server.entrance = Entrance::ControlSocket { person };
-            server.serve(Patient::new(stream, STALL_MAX)).await;
+            let login_name = person::login_name(&stream).await;
+            server.listener_kind = ListenerKind::ControlSocket { login_name };
+            server.serve(WriteTimeout::new(stream, STALL_TIMEOUT)).await;
             drop(permit);
         });
     }
-    server.end().await;
+    server.shutdown().await;
 }
 
 #[derive(Clone)]
 struct Server {
     router: Router,
-    entrance: Entrance,
+    listener_kind: ListenerKind,
     stop: CancellationToken,
     connections: Arc<Semaphore>,
     tasks: TaskTracker,
 }
 
 impl Server {
-    fn new(router: Router, entrance: Entrance, stop: CancellationToken) -> Self {
+    fn new(router: Router, listener_kind: ListenerKind, stop: CancellationToken) -> Self {
         Self {
             router,
-            entrance,
+            listener_kind,
             stop,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             tasks: TaskTracker::new(),
@@ -130,15 +130,15 @@ impl Server {
     }
 
     async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
-        let (router, entrance) = (self.router.clone(), self.entrance.clone());
+        let (router, listener_kind) = (self.router.clone(), self.listener_kind.clone());
         let service = service_fn(move |request: hyper::Request<Incoming>| {
             let mut request = request.map(Body::new);
-            request.extensions_mut().insert(entrance.clone());
+            request.extensions_mut().insert(listener_kind.clone());
             router.clone().oneshot(request)
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(HEADER_TIME_MAX)
+            .header_read_timeout(HEADER_TIMEOUT)
             .max_buf_size(HEADERS_MAX)
             .serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);
@@ -154,9 +154,9 @@ impl Server {
         }
     }
 
-    async fn end(&self) {
+    async fn shutdown(&self) {
         self.tasks.close();
-        let _ = timeout(DRAIN_TIME, self.tasks.wait()).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await;
     }
 }
 
@@ -168,22 +168,22 @@ mod tests {
     use super::*;
 
     /// A response size that exceeds every buffer between the server and the client.
-    const ANSWER: usize = 1 << 20;
+    const RESPONSE_SIZE: usize = 1 << 20;
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
 
     fn server() -> Server {
-        let router = Router::new().fallback(|| async { vec![b'x'; ANSWER] });
-        Server::new(router, Entrance::Network, CancellationToken::new())
+        let router = Router::new().fallback(|| async { vec![b'x'; RESPONSE_SIZE] });
+        Server::new(router, ListenerKind::Network, CancellationToken::new())
     }
 
     #[tokio::test]
-    async fn a_client_that_reads_nothing_holds_no_connection() {
+    async fn stalled_client_is_disconnected() {
         let (mut client, stream) = duplex(1_024);
         client
             .write_all(REQUEST)
             .await
             .expect("failed to write the request");
-        let stream = Patient::new(stream, Duration::from_millis(50));
+        let stream = WriteTimeout::new(stream, Duration::from_millis(50));
         let served = timeout(Duration::from_secs(10), server().serve(stream)).await;
         assert!(
             served.is_ok(),
@@ -193,7 +193,7 @@ mod tests {
 
     /// The whole response takes longer than the stall timeout, but no single write does.
     #[tokio::test]
-    async fn a_slow_client_gets_its_whole_answer() {
+    async fn slow_client_receives_full_response() {
         let limit = Duration::from_secs(1);
         let (mut client, stream) = duplex(64 * 1_024);
         client
@@ -201,7 +201,7 @@ mod tests {
             .await
             .expect("failed to write the request");
         let reader = async {
-            let (mut taken, mut part) = (0, vec![0; 32 * 1_024]);
+            let (mut received, mut part) = (0, vec![0; 32 * 1_024]);
             loop {
                 sleep(limit / 20).await;
                 match client
@@ -209,13 +209,13 @@ mod tests {
                     .await
                     .expect("failed to read the response")
                 {
-                    0 => return taken,
-                    more => taken += more,
+                    0 => return received,
+                    more => received += more,
                 }
             }
         };
         let server = server();
-        let (taken, ()) = tokio::join!(reader, server.serve(Patient::new(stream, limit)));
-        assert!(taken > ANSWER, "{taken}");
+        let (received, ()) = tokio::join!(reader, server.serve(WriteTimeout::new(stream, limit)));
+        assert!(received > RESPONSE_SIZE, "{received}");
     }
 }

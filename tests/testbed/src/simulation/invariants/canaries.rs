@@ -4,20 +4,21 @@
 use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::progress::{Progress, Status};
 
-use super::orders::Orders;
+use super::orders::CommandHistory;
 use crate::simulation::oracle::Step;
 
-pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
+pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let Some((grant, plan)) = step.forward_grant() else {
         return Ok(());
     };
     let canaries = plan.strategy.canary as usize;
-    if canaries == 0 || orders.passed.contains(&plan.id) {
+    if canaries == 0 || history.canaries_confirmed.contains(&plan.id) {
         return Ok(());
     }
     let others = plan.nodes.iter().filter(|(name, _)| **name != grant.node);
-    let went = |node: &Progress| is_updated(node) || matches!(node.status, Status::Updating { .. });
-    match others.filter(|(_, node)| went(node)).count() {
+    let has_started =
+        |node: &Progress| is_updated(node) || matches!(node.status, Status::Updating { .. });
+    match others.filter(|(_, node)| has_started(node)).count() {
         before if before < canaries => Ok(()),
         before => Err(format!(
             "{} was granted after {before} of {canaries} canary nodes, but no operator resumed the plan",
@@ -27,7 +28,7 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
 }
 
 /// Returns whether the plan has canary nodes and has updated all of them.
-pub fn are_updated(plan: &&Plan) -> bool {
+pub fn all_updated(plan: &&Plan) -> bool {
     let canaries = plan.strategy.canary as usize;
     canaries > 0 && plan.nodes.values().filter(|node| is_updated(node)).count() >= canaries
 }

@@ -8,17 +8,17 @@
 
 use aegis_updates_core::state_machine::commands::Command;
 
-use super::orders::Orders;
+use super::orders::CommandHistory;
 use crate::simulation::oracle::Step;
 
-pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
-    let (state, by) = (step.after, || step.by());
+pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
+    let (state, by) = (step.after, || step.actor_id());
     match (step.command, step.result) {
         (Command::EditPlan(edit), Ok(_)) => {
             let plan = &state.plans[&edit.plan];
-            let brings = plan.release.as_ref().map(|release| release.sha256);
-            let was = orders.files.get(&plan.id);
-            if plan.executed_wall_ms.is_some() && was.is_some_and(|was| Some(*was) != brings) {
+            let digest = plan.release.as_ref().map(|release| release.sha256);
+            let was = history.release_digests.get(&plan.id);
+            if plan.executed_wall_ms.is_some() && was.is_some_and(|was| Some(*was) != digest) {
                 Err(format!(
                     "the release file of {} was changed after the plan started",
                     plan.id
@@ -29,7 +29,7 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
         }
         (Command::RotateToken(rotate), Ok(_)) if rotate.id != by() => {
             let now_ms = state.head.clock.wall_ms;
-            let holder = orders.tokens.get(&rotate.id);
+            let holder = history.tokens.get(&rotate.id);
             if holder.is_some_and(|of| of.key.is_some() && now_ms < of.until_wall_ms) {
                 Err(format!(
                     "{} rotated the token of the approver {}",
@@ -46,12 +46,12 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
 
 /// Checks that the tokens and labels in the state match the accepted commands. `history` must
 /// include this entry.
-pub fn are_as_told(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
+pub fn check_matches_history(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     if step.facts.is_empty() {
         return Ok(());
     }
     let now_ms = step.after.head.clock.wall_ms;
-    for (id, holder) in &orders.tokens {
+    for (id, holder) in &history.tokens {
         let token = step.after.tokens.get(id);
         let Some(token) = token.filter(|token| token.is_valid_at(now_ms)) else {
             continue;
@@ -59,16 +59,16 @@ pub fn are_as_told(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
         if holder.hash.is_some_and(|hash| hash != token.hash) {
             return Err(format!("{id} still accepts an old secret"));
         }
-        if holder.is_out {
+        if holder.is_ousted {
             return Err(format!(
                 "{id} is still valid, but {} knows its secret",
-                holder.made_by
+                holder.issued_by
             ));
         }
     }
     for node in step.after.nodes.values() {
-        let told = orders.labels.get(&node.member).into_iter().flatten();
-        if !told.eq(&node.labels) {
+        let expected = history.labels.get(&node.member).into_iter().flatten();
+        if !expected.eq(&node.labels) {
             return Err(format!("{} has the labels {:?}", node.name, node.labels));
         }
     }

@@ -16,34 +16,34 @@ use aegis_updates_core::state_machine::commands::{Command, Grant, Purpose};
 use aegis_updates_core::state_machine::state::State;
 
 use crate::rules;
-use crate::rules::standing::Standing;
+use crate::rules::standing::JournalState;
 use crate::rules::{i01, standing};
 use crate::simulation::oracle::Step;
 
 /// Returns the name and the description of the first rule that the entry violates.
-pub fn judge(step: &Step<'_>) -> Option<(&'static str, String)> {
+pub fn check(step: &Step<'_>) -> Option<(&'static str, String)> {
     let before = standing(step.before?, step.command);
     let mut facts = step.facts.iter();
     facts
-        .find_map(|record| rules::broken(&before, record.term, &record.fact))
-        .or_else(|| Some(("I1", unmarked(step, &before).err()?)))
-        .or_else(|| Some(("facts", is_written(step).err()?)))
-        .or_else(|| Some(("facts", slots_are_freed(step).err()?)))
+        .find_map(|record| rules::first_violation(&before, record.term, &record.fact))
+        .or_else(|| Some(("I1", check_unmarked_rollback(step, &before).err()?)))
+        .or_else(|| Some(("facts", check_fact_written(step).err()?)))
+        .or_else(|| Some(("facts", check_freed_slots(step).err()?)))
 }
 
 /// Checks that a slot (a node's right to be down) is only freed with a `SlotFreed` fact. A slot
 /// that is dropped silently lets a second node go down while the first is unaccounted for.
-fn slots_are_freed(step: &Step<'_>) -> Result<(), String> {
+fn check_freed_slots(step: &Step<'_>) -> Result<(), String> {
     let held = step
         .before
         .into_iter()
         .flat_map(|state| state.nodes.values());
     for node in held.filter(|node| node.slot.is_some()) {
         let holds = |now: &Node| now.slot.is_some();
-        let told =
+        let is_slot_freed =
             |fact: &Fact| matches!(fact, Fact::SlotFreed { node: of, .. } if *of == node.name);
         let stays = step.after.nodes.get(&node.name).is_none_or(holds);
-        if !stays && !step.facts.iter().any(|record| told(&record.fact)) {
+        if !stays && !step.facts.iter().any(|record| is_slot_freed(&record.fact)) {
             return Err(format!(
                 "{} lost its slot without a SlotFreed fact",
                 node.name
@@ -58,7 +58,7 @@ fn slots_are_freed(step: &Step<'_>) -> Result<(), String> {
 /// node.
 ///
 /// The shared rule cannot check this, because the journal does not record the mark.
-fn unmarked(step: &Step<'_>, before: &Standing) -> Result<(), String> {
+fn check_unmarked_rollback(step: &Step<'_>, before: &JournalState) -> Result<(), String> {
     let (Command::Grant(grant), Ok(_)) = (step.command, step.result) else {
         return Ok(());
     };
@@ -68,24 +68,27 @@ fn unmarked(step: &Step<'_>, before: &Standing) -> Result<(), String> {
         evidence,
         ..
     } = grant;
-    let stood = before.nodes.get(node);
-    let holds = stood.is_some_and(|node| node.slot.is_some());
+    let node_status = before.nodes.get(node);
+    let holds = node_status.is_some_and(|node| node.slot.is_some());
     if holds || *purpose != (Purpose::Rollback { marked: false }) {
         return Ok(());
     }
-    i01::enough_stay(before, node, evidence)
+    i01::check_min_available(before, node, evidence)
 }
 
 /// Checks that each accepted grant or permit writes its fact. Otherwise the shared rules would
 /// never see it.
-fn is_written(step: &Step<'_>) -> Result<(), String> {
-    let says = |fact: &Fact| match step.command {
+fn check_fact_written(step: &Step<'_>) -> Result<(), String> {
+    let is_expected = |fact: &Fact| match step.command {
         Command::Grant(_) => matches!(fact, Fact::Granted { .. }),
         Command::AcceptPermit(_) => matches!(fact, Fact::Permitted { .. }),
         _ => true,
     };
-    let must = matches!(step.command, Command::Grant(_) | Command::AcceptPermit(_));
-    if must && step.result.is_ok() && !step.facts.iter().any(|record| says(&record.fact)) {
+    let needs_fact = matches!(step.command, Command::Grant(_) | Command::AcceptPermit(_));
+    if needs_fact
+        && step.result.is_ok()
+        && !step.facts.iter().any(|record| is_expected(&record.fact))
+    {
         return Err(format!(
             "{} was accepted, but is not in the journal",
             step.command.name()
@@ -99,7 +102,7 @@ fn is_written(step: &Step<'_>) -> Result<(), String> {
 /// Active plans share the strictest plan's `max_unavailable`. A node that already holds a slot may
 /// have received it before that plan started, so its grant is checked against the most permissive
 /// plan.
-fn standing(state: &State, command: &Command) -> Standing {
+fn standing(state: &State, command: &Command) -> JournalState {
     let holds = |grant: &Grant| {
         state
             .nodes
@@ -111,7 +114,7 @@ fn standing(state: &State, command: &Command) -> Standing {
         Command::Grant(grant) if holds(grant) => state.live_plans().max_by_key(budget),
         _ => state.live_plans().min_by_key(budget),
     };
-    let passes = |plan: &&Plan| plan.overridden.contains(&Gate::Outsiders);
+    let overrides_outsiders = |plan: &&Plan| plan.overridden.contains(&Gate::Outsiders);
     let term = &state.head.term;
     let part = |node: &Node| {
         let plan = state.live_plan_of(&node.name)?;
@@ -120,32 +123,32 @@ fn standing(state: &State, command: &Command) -> Standing {
         Some((plan.id, is_skipped))
     };
     let nodes = state.nodes.iter().map(|(name, node)| {
-        let stood = standing::Node {
-            part: part(node),
-            ..stood(node)
+        let node_status = standing::Node {
+            plan_membership: part(node),
+            ..node_status(node)
         };
-        (name.clone(), stood)
+        (name.clone(), node_status)
     });
-    Standing {
+    JournalState {
         strategy: plan.map(|plan| plan.strategy.clone()).unwrap_or_default(),
         nodes: nodes.collect(),
         handoff_failed_in: term.handoff_failed.then_some(term.number),
         voters: Some(state.head.membership.voters.len()),
-        past_outsiders: state
+        outsiders_overridden: state
             .live_plans()
-            .filter(passes)
+            .filter(overrides_outsiders)
             .map(|plan| plan.id)
             .collect(),
         // Quarantined releases are left out, because `permits` checks them by digest.
-        ..Standing::default()
+        ..JournalState::default()
     }
 }
 
 /// Converts one node for the shared rules. The caller fills in its plan.
-fn stood(node: &Node) -> standing::Node {
+fn node_status(node: &Node) -> standing::Node {
     let mut attempts = BTreeMap::new();
     for open in node
-        .open
+        .open_permits
         .iter()
         .filter(|open| open.generation == node.generation)
     {
@@ -159,9 +162,9 @@ fn stood(node: &Node) -> standing::Node {
     standing::Node {
         member: Some(node.member),
         slot: node.slot.as_ref().map(|slot| slot.was_healthy),
-        part: None,
+        plan_membership: None,
         newest: node.generation,
-        answered: node.answered.is_some(),
+        has_result: node.result.is_some(),
         granted,
         attempts,
     }

@@ -9,18 +9,18 @@ use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::plan::{Plan, Status};
 use aegis_updates_core::plans::spec::Kind;
 
-use crate::rules::ended::ended_truly;
+use crate::rules::ended::check_plan_outcome;
 use crate::simulation::oracle::Step;
 use crate::simulation::world::World;
 
 /// Checks the entry's plan status changes and rollbacks against the cluster state.
-pub fn judge_state(step: &Step<'_>) -> Result<(), String> {
+pub fn check_state(step: &Step<'_>) -> Result<(), String> {
     for record in step.facts {
-        went_back_there(step, &record.fact)?;
+        check_rollback_target(step, &record.fact)?;
         if let Fact::PlanStatus { plan, .. } = &record.fact
             && let Some(plan) = step.after.plans.get(plan)
         {
-            ended_truly(step.after, plan)?;
+            check_plan_outcome(step.after, plan)?;
         }
     }
     Ok(())
@@ -28,7 +28,7 @@ pub fn judge_state(step: &Step<'_>) -> Result<(), String> {
 
 /// Checks that a node rolls back to the target that it had reported before its drain permit in this
 /// plan, however often it was retried since.
-fn went_back_there(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
+fn check_rollback_target(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
     let (plan, name, what, goes_to) = match fact {
         Fact::Granted {
             plan, node, goal, ..
@@ -38,7 +38,7 @@ fn went_back_there(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
                 .nodes
                 .get(node)
                 .and_then(|node| node.intent.as_ref());
-            let wanted = intent.and_then(|intent| intent.goal.wants());
+            let wanted = intent.and_then(|intent| intent.goal.target_binary());
             (
                 plan,
                 node,
@@ -53,11 +53,11 @@ fn went_back_there(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
         _ => return Ok(()),
     };
     // A separate rollback plan restores the previous binary of another plan.
-    let leads_back = |plan: &Plan| plan.kind == Kind::Rollback;
-    if step.after.plans.get(plan).is_some_and(leads_back) {
+    let is_rollback = |plan: &Plan| plan.kind == Kind::Rollback;
+    if step.after.plans.get(plan).is_some_and(is_rollback) {
         return Ok(());
     }
-    let from = step.times.went_from.get(&(*plan, name.clone()));
+    let from = step.times.rollback_targets.get(&(*plan, name.clone()));
     if from.is_none() || from == goes_to.as_ref() {
         return Ok(());
     }
@@ -71,51 +71,55 @@ fn went_back_there(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
 
 /// Checks a plan that has just ended against what the model hosts really run, and reports a
 /// violation to the oracle.
-pub fn judge(world: &mut World, ended: PlanId) {
+pub fn check_hosts(world: &mut World, ended: PlanId) {
     let found = world.oracle.state.plans.get(&ended).and_then(|plan| {
         plan.nodes.keys().find_map(|name| {
             let member = world
                 .members
                 .iter()
                 .find(|member| member.name == *name && !member.removed)?;
-            if acted_unheard(&member.agent.disk) {
+            if has_unreported_recovery(&member.agent.disk) {
                 return None;
             }
             let process = member.host.process.as_ref();
             let target = plan.target_of(name)?;
-            let runs = Runs {
+            let runs = HostBinary {
                 installed: member.host.installed,
-                says: process.map(super::super::world::host::Process::says_version),
+                reported_version: process.map(super::super::world::host::Process::reported_version),
             };
-            really(plan, name.as_str(), &runs, target.digest, &target.version).err()
+            check_node(plan, name.as_str(), &runs, target.digest, &target.version).err()
         })
     });
     if let Some(detail) = found {
-        world.oracle.broken("I10", detail);
+        world.oracle.record_violation("I10", detail);
     }
 }
 
 /// Returns whether the host acted without a quorum and has not reported it yet. The plan's status
 /// cannot reflect such an action.
-fn acted_unheard(ledger: &Ledger) -> bool {
-    let says_so =
-        |said: &Observation| matches!(said.report, Report::Noticed(Notice::ActedIsolated { .. }));
-    ledger.alone.is_some() || ledger.outbox.iter().any(says_so)
+fn has_unreported_recovery(ledger: &Ledger) -> bool {
+    let is_recovery_report = |observation: &Observation| {
+        matches!(
+            observation.report,
+            Report::Noticed(Notice::ActedIsolated { .. })
+        )
+    };
+    ledger.recovery.is_some() || ledger.outbox.iter().any(is_recovery_report)
 }
 
 /// The true state of a model host: the installed binary and the version that its running database
 /// reports.
-pub struct Runs {
+pub struct HostBinary {
     pub installed: Option<Digest>,
-    pub says: Option<String>,
+    pub reported_version: Option<String>,
 }
 
 /// Checks that a node of a `Completed` plan has the target binary installed, and reports the target
 /// version if it is running.
-pub fn really(
+pub fn check_node(
     plan: &Plan,
     name: &str,
-    runs: &Runs,
+    runs: &HostBinary,
     digest: Digest,
     version: &str,
 ) -> Result<(), String> {
@@ -128,10 +132,14 @@ pub fn really(
             plan.id, runs.installed
         ));
     }
-    if runs.says.as_ref().is_some_and(|says| says != version) {
+    if runs
+        .reported_version
+        .as_ref()
+        .is_some_and(|reported| reported != version)
+    {
         return Err(format!(
             "{} is Completed at {version}, but {name} reports {:?}",
-            plan.id, runs.says
+            plan.id, runs.reported_version
         ));
     }
     Ok(())

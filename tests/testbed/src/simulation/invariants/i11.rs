@@ -19,8 +19,13 @@ use crate::simulation::world::member::Member;
 
 /// Describes a plan that is still running or a node that is still out of rotation. Returns `None`
 /// if the cluster has converged.
-pub fn unrest(world: &World) -> Option<String> {
-    let moving = world.oracle.state.plans.values().find_map(moves);
+pub fn describe_unconverged(world: &World) -> Option<String> {
+    let moving = world
+        .oracle
+        .state
+        .plans
+        .values()
+        .find_map(describe_running_plan);
     if moving.is_some() {
         return moving.map(|what| format!("{what}; {}", waits(world)));
     }
@@ -28,11 +33,11 @@ pub fn unrest(world: &World) -> Option<String> {
         .members
         .iter()
         .filter(|member| !member.removed && member.has_power())
-        .find_map(|member| left_out(member, world.now))
+        .find_map(|member| describe_out_of_rotation(member, world.now))
 }
 
 /// Describes the plan if it has neither ended nor stopped to wait for an operator.
-pub fn moves(plan: &Plan) -> Option<String> {
+pub fn describe_running_plan(plan: &Plan) -> Option<String> {
     match plan.status {
         Status::InProgress | Status::RollingBack => Some(format!("{} is {}", plan.id, plan.status)),
         Status::Paused { .. } if plan.cancelling => Some(format!("{} is being cancelled", plan.id)),
@@ -41,16 +46,16 @@ pub fn moves(plan: &Plan) -> Option<String> {
 }
 
 /// Describes the host if its database is healthy but out of rotation without a valid reason.
-pub fn left_out(member: &Member, now_ms: u64) -> Option<String> {
+pub fn describe_out_of_rotation(member: &Member, now_ms: u64) -> Option<String> {
     let host = &member.host;
     // A node that failed in a hard fork may be the only one on its release, so it stays out of
     // rotation until an operator decides.
     let work = member.agent.disk.work.as_ref();
-    let is_apart = work.is_some_and(|work| work.intent.hard_fork && work.acted);
-    let kept_away = (host.drained || !host.ready) && !is_apart;
+    let failed_in_hard_fork = work.is_some_and(|work| work.intent.hard_fork && work.acted);
+    let out_of_rotation = (host.drained || !host.ready) && !failed_in_hard_fork;
     // A flapping database gets no traffic until it has been healthy for a while.
     let flaps = host.process.as_ref().is_some_and(Process::flaps) || member.crash_restarts > 1;
-    (kept_away && host.is_healthy(now_ms) && !flaps).then(|| {
+    (out_of_rotation && host.is_healthy(now_ms) && !flaps).then(|| {
         format!(
             "{} is left drained={} ready={}",
             member.name, host.drained, host.ready
@@ -59,7 +64,7 @@ pub fn left_out(member: &Member, now_ms: u64) -> Option<String> {
 }
 
 /// Returns whether a node that the plan skipped still holds a slot or is unhealthy.
-pub fn skipped_is_out(state: &State, plan: &Plan) -> bool {
+pub fn has_unavailable_skipped_node(state: &State, plan: &Plan) -> bool {
     let skipped = |name| {
         let node = plan.nodes.get(name);
         node.is_some_and(|node| matches!(node.status, progress::Status::Skipped { .. }))
@@ -71,8 +76,8 @@ pub fn skipped_is_out(state: &State, plan: &Plan) -> bool {
 
 /// Checks that a plan did not end at `rollback_deadline` while there were no faults and every host
 /// was available.
-pub fn overdue(detail: &str, hosts_all_there: bool) -> Result<(), String> {
-    if hosts_all_there && detail.contains("rollback_deadline passed") {
+pub fn check_rollback_deadline(detail: &str, all_hosts_available: bool) -> Result<(), String> {
+    if all_hosts_available && detail.contains("rollback_deadline passed") {
         return Err(format!(
             "a rollback did not converge without faults: {detail}"
         ));
@@ -82,34 +87,34 @@ pub fn overdue(detail: &str, hosts_all_there: bool) -> Result<(), String> {
 
 /// Checks that the state machine does not reject the rollback of an unhealthy node for lack of a
 /// slot. Waiting for a slot could keep the node down indefinitely.
-pub fn refused_a_slot(step: &Step<'_>) -> Result<(), String> {
+pub fn check_slot_rejection(step: &Step<'_>) -> Result<(), String> {
     let (Command::Grant(grant), Err(Refusal::GateShut { blocked })) = (step.command, step.result)
     else {
         return Ok(());
     };
     let marked = grant.purpose == Purpose::Rollback { marked: true };
-    wants_a_slot(grant.node.as_str(), marked && blocked.gate == Gate::Slot)
+    fail_if_slot_required(grant.node.as_str(), marked && blocked.gate == Gate::Slot)
 }
 
 /// Checks that the leader does not wait for a slot to roll back a node that it sees as unhealthy.
-pub fn waits_for_a_slot(state: &State, view: &ClusterView, waits: &[Wait]) -> Result<(), String> {
+pub fn check_slot_waits(state: &State, view: &ClusterView, waits: &[Wait]) -> Result<(), String> {
     let code = format!("gate_{}", Gate::Slot);
-    let back = state
+    let rolling_back = state
         .live_plans()
         .filter(|plan| plan.status == Status::RollingBack);
-    let back: Vec<_> = back.flat_map(|plan| plan.nodes.keys()).collect();
+    let rolling_back: Vec<_> = rolling_back.flat_map(|plan| plan.nodes.keys()).collect();
     for (name, host) in &view.hosts {
-        let sick = back.contains(&name) && host.fresh_health() == Some(false);
+        let unhealthy = rolling_back.contains(&name) && host.fresh_health() == Some(false);
         let waits = waits
             .iter()
             .any(|wait| wait.code == code && wait.subject.as_deref() == Some(name.as_str()));
-        wants_a_slot(name.as_str(), sick && waits)?;
+        fail_if_slot_required(name.as_str(), unhealthy && waits)?;
     }
     Ok(())
 }
 
-fn wants_a_slot(name: &str, so: bool) -> Result<(), String> {
-    if so {
+fn fail_if_slot_required(name: &str, is_required: bool) -> Result<(), String> {
+    if is_required {
         return Err(format!(
             "{name} is unhealthy, but its rollback waits for a slot"
         ));

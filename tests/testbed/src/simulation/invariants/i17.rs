@@ -9,21 +9,21 @@ use aegis_updates_core::state_machine::state::State;
 
 use crate::simulation::oracle::Step;
 
-pub fn judge(step: &Step<'_>) -> Result<(), String> {
+pub fn check(step: &Step<'_>) -> Result<(), String> {
     match (step.command, step.before) {
         (Command::TrustRepository(_), _) | (_, None) => Ok(()),
-        (_, Some(before)) => followed(before, step.after),
+        (_, Some(before)) => check_no_regression(before, step.after),
     }
 }
 
-pub fn followed(before: &State, after: &State) -> Result<(), String> {
+pub fn check_no_regression(before: &State, after: &State) -> Result<(), String> {
     let versions = |state: &State| {
         let repository = state.repositories.get(&());
         repository.map(|repository| repository.metadata.versions)
     };
     let (was, is) = (versions(before), versions(after));
     if let Some(was) = was
-        && !is.is_some_and(|is| is.follows(&was))
+        && !is.is_some_and(|is| is.may_replace(&was))
     {
         return Err(format!("metadata went from {was:?} to {is:?}"));
     }

@@ -8,7 +8,7 @@ use aegis_updates_core::base::duration::Millis;
 
 /// Checks that a healthy database is drained or stopped only after it has been unready for `grace`.
 /// A load balancer keeps routing to it for that long.
-pub fn nobody_is_sent(ready_ago_ms: u64, grace: Millis) -> Result<(), String> {
+pub fn check_drain_grace(ready_ago_ms: u64, grace: Millis) -> Result<(), String> {
     if ready_ago_ms >= grace.0 {
         Ok(())
     } else {
@@ -20,8 +20,8 @@ pub fn nobody_is_sent(ready_ago_ms: u64, grace: Millis) -> Result<(), String> {
 
 /// Checks that restoring older data, which discards `lost` acknowledged writes, was requested by an
 /// operator.
-pub fn writes_stay(lost: u64, is_asked_for: bool) -> Result<(), String> {
-    if lost == 0 || is_asked_for {
+pub fn check_no_lost_writes(lost: u64, is_requested: bool) -> Result<(), String> {
+    if lost == 0 || is_requested {
         Ok(())
     } else {
         Err(format!(
@@ -31,9 +31,12 @@ pub fn writes_stay(lost: u64, is_asked_for: bool) -> Result<(), String> {
 }
 
 #[test]
-fn a_stop_behind_the_balancers_back_and_a_restore_that_nobody_asked_for() {
-    assert_eq!(nobody_is_sent(300, Millis(300)), Ok(()));
-    assert!(nobody_is_sent(299, Millis(300)).is_err());
-    assert_eq!(writes_stay(0, false).and(writes_stay(7, true)), Ok(()));
-    assert!(writes_stay(1, false).is_err());
+fn catches_early_stop_and_unrequested_restore() {
+    assert_eq!(check_drain_grace(300, Millis(300)), Ok(()));
+    assert!(check_drain_grace(299, Millis(300)).is_err());
+    assert_eq!(
+        check_no_lost_writes(0, false).and(check_no_lost_writes(7, true)),
+        Ok(())
+    );
+    assert!(check_no_lost_writes(1, false).is_err());
 }

@@ -9,7 +9,7 @@ use aegis_updates_core::snapshots::Status;
 use aegis_updates_core::state_machine::commands::{Apply as _, Class};
 use aegis_updates_core::state_machine::snapshots::fence;
 
-use super::orders::Orders;
+use super::orders::CommandHistory;
 use crate::simulation::oracle::Step;
 
 /// How long a fence may outlive its deadline. Rejected entries advance the clock without lifting
@@ -18,13 +18,13 @@ const LATE_MAX_MS: u64 = 3 * RUN_STEP_MAX.0;
 
 /// Checks that an aborted state snapshot stays aborted, so it has no fence and never completes.
 /// `history` must include this entry.
-pub fn stays_aborted(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
-    let mut aborted = orders
+pub fn check_stays_aborted(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
+    let mut aborted = history
         .aborted
         .iter()
         .filter_map(|id| step.after.snapshots.get(id));
-    let goes_on = aborted.find(|known| !matches!(known.status, Status::Aborted { .. }));
-    goes_on.map_or(Ok(()), |known| {
+    let still_active = aborted.find(|known| !matches!(known.status, Status::Aborted { .. }));
+    still_active.map_or(Ok(()), |known| {
         Err(format!(
             "{} was aborted, but is not marked as aborted",
             known.id
@@ -33,7 +33,7 @@ pub fn stays_aborted(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
 }
 
 /// Checks that the entry is not a fenced write, and that the fence has not outlived its deadline.
-pub fn judge(step: &Step<'_>) -> Result<(), String> {
+pub fn check(step: &Step<'_>) -> Result<(), String> {
     let Some(snapshot) = fence(step.after) else {
         return Ok(());
     };

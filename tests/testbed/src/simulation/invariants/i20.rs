@@ -7,18 +7,24 @@
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::CACHE_BARRIER_MAX;
 
-use super::orders::Orders;
+use super::orders::CommandHistory;
 
 /// Checks that a value that a member serves was not invalidated by any entry up to index `applied`.
-pub fn served(orders: &Orders, applied: u64, key: &str, epoch: u64) -> Result<(), String> {
-    let mut known = orders.invalidations.range(..=applied);
-    let ended = known.find(|(_, said)| {
-        epoch < said.epoch && (said.keys.is_empty() || said.keys.iter().any(|of| of == key))
+pub fn check_served_value(
+    history: &CommandHistory,
+    applied: u64,
+    key: &str,
+    epoch: u64,
+) -> Result<(), String> {
+    let mut known = history.invalidations.range(..=applied);
+    let invalidated_by = known.find(|(_, invalidation)| {
+        epoch < invalidation.epoch
+            && (invalidation.keys.is_empty() || invalidation.keys.iter().any(|of| of == key))
     });
-    ended.map_or(Ok(()), |(index, said)| {
+    invalidated_by.map_or(Ok(()), |(index, invalidation)| {
         Err(format!(
             "serves {key} from epoch {epoch}, but entry {index} raised its minimum epoch to {}",
-            said.epoch
+            invalidation.epoch
         ))
     })
 }
@@ -28,20 +34,20 @@ pub fn served(orders: &Orders, applied: u64, key: &str, epoch: u64) -> Result<()
 /// may stop waiting after `CACHE_BARRIER_MAX`.
 ///
 /// `reachable` lists the other hosts that the leader can reach, each with its true applied index.
-pub fn barrier(
-    orders: &Orders,
-    asked_at: u64,
+pub fn check_barrier(
+    history: &CommandHistory,
+    requested_at: u64,
     waited_ms: u64,
-    heard: &[(NodeName, u64)],
+    reachable: &[(NodeName, u64)],
 ) -> Result<(), String> {
-    let owed = orders.invalidations.range(..=asked_at).next_back();
-    let Some((owed, _)) = owed.filter(|_| waited_ms <= CACHE_BARRIER_MAX.0) else {
+    let required = history.invalidations.range(..=requested_at).next_back();
+    let Some((required, _)) = required.filter(|_| waited_ms <= CACHE_BARRIER_MAX.0) else {
         return Ok(());
     };
-    let behind = heard.iter().find(|(_, applied)| applied < owed);
+    let behind = reachable.iter().find(|(_, applied)| applied < required);
     behind.map_or(Ok(()), |(behind, _)| {
         Err(format!(
-            "may stop its database before {behind} has applied the invalidation of entry {owed}"
+            "may stop its database before {behind} has applied the invalidation of entry {required}"
         ))
     })
 }

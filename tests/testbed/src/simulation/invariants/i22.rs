@@ -15,7 +15,7 @@ const SLACK_MS: u64 = 100;
 
 /// Checks that a leader that appends a permit was recently acknowledged by a majority. `age_ms` is
 /// the age of that acknowledgement.
-pub fn quorum_behind(age_ms: u64) -> Result<(), String> {
+pub fn check_quorum_ack_age(age_ms: u64) -> Result<(), String> {
     if age_ms <= QUORUM_ACK_AGE_MAX.0 {
         return Ok(());
     }
@@ -26,10 +26,10 @@ pub fn quorum_behind(age_ms: u64) -> Result<(), String> {
 
 /// Checks that each quorum loss or missed deadline in the entry really happened, and that neither
 /// replicated clock runs ahead.
-pub fn judge(step: &Step<'_>) -> Result<(), String> {
+pub fn check(step: &Step<'_>) -> Result<(), String> {
     for record in step.facts {
         match &record.fact {
-            Fact::QuorumLost { cause, .. } if cause.contains("voters") => gap_was_real(step)?,
+            Fact::QuorumLost { cause, .. } if cause.contains("voters") => check_quorum_loss(step)?,
             Fact::PlanStatus {
                 plan,
                 detail: Some(detail),
@@ -53,14 +53,14 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
             _ => {}
         }
     }
-    late_was_late(step)?;
-    wall_is_a_majoritys(step.after.head.clock.wall_ms, step.times.wall_bound_ms)?;
-    run_is_slow(step)
+    check_host_timeout(step)?;
+    check_wall_time(step.after.head.clock.wall_ms, step.times.wall_bound_ms)?;
+    check_run_time(step)
 }
 
 /// Checks a reported loss of the voters' quorum: the true time without a commit, or without a
 /// quorum, must exceed the grace period.
-fn gap_was_real(step: &Step<'_>) -> Result<(), String> {
+fn check_quorum_loss(step: &Step<'_>) -> Result<(), String> {
     let grace = step
         .after
         .head
@@ -71,8 +71,8 @@ fn gap_was_real(step: &Step<'_>) -> Result<(), String> {
     let times = step.times;
     // The leader counts a tick that was appended late and then committed slowly as one outage, even
     // if another entry was committed in between.
-    let late_and_slow = times.silence.0 + times.tick_ms() + TICK_INTERVAL.0;
-    let real = [idle, late_and_slow, times.gap_ms, times.silence.0];
+    let late_and_slow = times.commit_gap.0 + times.tick_ms() + TICK_INTERVAL.0;
+    let real = [idle, late_and_slow, times.gap_ms, times.commit_gap.0];
     if real.into_iter().any(|real_ms| real_ms + SLACK_MS > grace) {
         return Ok(());
     }
@@ -84,7 +84,7 @@ fn gap_was_real(step: &Step<'_>) -> Result<(), String> {
 }
 
 /// Checks that a host that is failed for a timeout had at least `RECONNECT_GRACE` to respond.
-fn late_was_late(step: &Step<'_>) -> Result<(), String> {
+fn check_host_timeout(step: &Step<'_>) -> Result<(), String> {
     let (
         Command::FailNode(FailNode {
             plan, node, detail, ..
@@ -97,21 +97,21 @@ fn late_was_late(step: &Step<'_>) -> Result<(), String> {
     let Some((since_ms, _)) = step.times.since.get(&(*plan, node.clone())) else {
         return Ok(());
     };
-    let had = step.appended_ms.saturating_sub(*since_ms);
+    let waited_ms = step.appended_ms.saturating_sub(*since_ms);
     if !detail.contains(" took longer than ")
         || *since_ms >= step.appended_ms
-        || had + SLACK_MS >= RECONNECT_GRACE.0
+        || waited_ms + SLACK_MS >= RECONNECT_GRACE.0
     {
         return Ok(());
     }
     Err(format!(
-        "{node} was failed for a timeout after only {had} ms"
+        "{node} was failed for a timeout after only {waited_ms} ms"
     ))
 }
 
 /// Checks that the replicated wall time is not ahead of `bound_ms`, the latest time that the clocks
 /// of a majority have reached.
-pub fn wall_is_a_majoritys(wall_ms: u64, bound_ms: u64) -> Result<(), String> {
+pub fn check_wall_time(wall_ms: u64, bound_ms: u64) -> Result<(), String> {
     if wall_ms <= bound_ms {
         return Ok(());
     }
@@ -123,7 +123,7 @@ pub fn wall_is_a_majoritys(wall_ms: u64, bound_ms: u64) -> Result<(), String> {
 
 /// Checks that the replicated run time is not ahead of the true time, even after wall clocks have
 /// jumped.
-fn run_is_slow(step: &Step<'_>) -> Result<(), String> {
+fn check_run_time(step: &Step<'_>) -> Result<(), String> {
     let run_ms = step.after.head.clock.run_ms;
     if run_ms <= step.now_ms + SLACK_MS {
         return Ok(());

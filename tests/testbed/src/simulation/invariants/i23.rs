@@ -10,14 +10,14 @@ use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::state_machine::commands::Command;
 
-use super::orders::Orders;
+use super::orders::CommandHistory;
 use crate::simulation::oracle::Step;
 
 /// The password that simulated operators put in their URLs. It must never be stored or reported.
 pub const SECRET: &str = "hunter2";
 
 /// The only party that may propose a command.
-pub enum Owner<'a> {
+pub enum AllowedProposer<'a> {
     Host(&'a NodeName),
     Leader,
 }
@@ -26,49 +26,49 @@ pub enum Owner<'a> {
 ///
 /// This deliberately duplicates the product's rule, so that a command that omits its restriction is
 /// caught.
-pub const fn owner(command: &Command) -> Option<Owner<'_>> {
+pub const fn allowed_proposer(command: &Command) -> Option<AllowedProposer<'_>> {
     Some(match command {
-        Command::Observe(said) => Owner::Host(&said.node),
-        Command::AcceptPermit(said) => Owner::Host(&said.node),
-        Command::ApproveSnapshot(said) => Owner::Host(&said.node),
-        Command::NoteBackup(said) => Owner::Host(&said.node),
+        Command::Observe(said) => AllowedProposer::Host(&said.node),
+        Command::AcceptPermit(said) => AllowedProposer::Host(&said.node),
+        Command::ApproveSnapshot(said) => AllowedProposer::Host(&said.node),
+        Command::RecordBackup(said) => AllowedProposer::Host(&said.node),
         Command::Tick(_)
         | Command::Grant(_)
         | Command::RevertNode(_)
-        | Command::FailHandoff(_)
+        | Command::RecordHandoffFailure(_)
         | Command::FailNode(_)
-        | Command::GiveUpNode(_)
-        | Command::NoteCutOff(_)
-        | Command::LoseQuorum(_) => Owner::Leader,
+        | Command::HandleUnreachable(_)
+        | Command::RecordUnreachable(_)
+        | Command::RecordQuorumLoss(_) => AllowedProposer::Leader,
         _ => return None,
     })
 }
 
-pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
+pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     match step.result {
-        Ok(_) => is_entitled(step, orders)?,
-        Err(_) => changed_nothing(step)?,
+        Ok(_) => check_proposer(step, history)?,
+        Err(_) => check_unchanged(step)?,
     }
-    keeps_secrets(step)
+    check_no_leak(step)
 }
 
 /// Checks that the proposer of an accepted command was allowed to propose it.
-fn is_entitled(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
+fn check_proposer(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let state = step.after;
-    let may = match (step.actor, owner(step.command)) {
-        (Principal::Member { member }, Some(Owner::Leader)) => {
+    let allowed = match (step.actor, allowed_proposer(step.command)) {
+        (Principal::Member { member }, Some(AllowedProposer::Leader)) => {
             state.head.term.leader == Some(*member)
         }
-        (Principal::Member { member }, Some(Owner::Host(name))) => {
+        (Principal::Member { member }, Some(AllowedProposer::Host(name))) => {
             state.nodes.get(name).is_some_and(|of| of.member == *member)
         }
         (_, Some(_)) => false,
         (Principal::Token { id, .. }, None) => {
-            orders.tokens.get(id).is_none_or(|of| !of.has_ended())
+            history.tokens.get(id).is_none_or(|of| !of.is_revoked())
         }
         (_, None) => true,
     };
-    if may {
+    if allowed {
         Ok(())
     } else {
         Err(format!(
@@ -82,10 +82,11 @@ fn is_entitled(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
 ///
 /// Entries that record a quorum loss or an alarm are exempt, because the time that passed before
 /// any entry can reveal a quorum loss.
-fn changed_nothing(step: &Step<'_>) -> Result<(), String> {
+fn check_unchanged(step: &Step<'_>) -> Result<(), String> {
     let mut facts = step.facts.iter();
-    let tells = facts.any(|one| matches!(one.fact, Fact::QuorumLost { .. } | Fact::Alarm { .. }));
-    let Some(mut before) = step.before.filter(|_| !tells).cloned() else {
+    let has_side_effects =
+        facts.any(|one| matches!(one.fact, Fact::QuorumLost { .. } | Fact::Alarm { .. }));
+    let Some(mut before) = step.before.filter(|_| !has_side_effects).cloned() else {
         return Ok(());
     };
     let head = &step.after.head;
@@ -97,21 +98,21 @@ fn changed_nothing(step: &Step<'_>) -> Result<(), String> {
     }
 }
 
-fn keeps_secrets(step: &Step<'_>) -> Result<(), String> {
-    let told = || format!("{:?} {:?}", step.result, step.facts);
-    let is_told = match step.command {
+fn check_no_leak(step: &Step<'_>) -> Result<(), String> {
+    let output = || format!("{:?} {:?}", step.result, step.facts);
+    let is_leaked = match step.command {
         // The state must store the hash, but the journal is readable with any role.
-        Command::CreateToken(token) => told().contains(&format!("{:?}", token.hash)),
+        Command::CreateToken(token) => output().contains(&format!("{:?}", token.hash)),
         Command::CreatePlan(_) | Command::ChangeSettings(_) | Command::TrustRepository(_) => {
             format!("{:?}", step.command).contains(SECRET)
-                && format!("{} {:?}", told(), step.after).contains(SECRET)
+                && format!("{} {:?}", output(), step.after).contains(SECRET)
         }
         _ => false,
     };
-    if is_told {
+    if is_leaked {
         Err(format!(
             "the command's secret was stored or reported: {}",
-            told()
+            output()
         ))
     } else {
         Ok(())

@@ -5,7 +5,7 @@ use aegis_updates_core::state_machine::commands::Command;
 
 use crate::simulation::oracle::Step;
 
-pub fn judge(step: &Step<'_>) -> Result<(), String> {
+pub fn check(step: &Step<'_>) -> Result<(), String> {
     let (Command::Grant(grant), Some(before), Ok(_)) = (step.command, step.before, step.result)
     else {
         return Ok(());

@@ -36,7 +36,7 @@ pub mod scopes;
 pub mod voters;
 pub mod windows;
 
-use orders::Orders;
+use orders::CommandHistory;
 
 use super::oracle::Step;
 
@@ -45,34 +45,37 @@ use super::oracle::Step;
 ///
 /// The first group of checks sees the history before the entry. The second group sees the history
 /// with the entry, and compares it with the new state.
-pub fn judge(step: &Step<'_>, orders: &mut Orders) -> Option<(&'static str, String)> {
-    let judged = [
-        ("I10", i10::judge_state(step)),
-        ("I11", i11::refused_a_slot(step)),
-        ("I16", i16::judge(step, orders)),
-        ("I17", i17::judge(step)),
-        ("I19", i19::judge(step)),
-        ("I21", i21::judge(step, orders)),
-        ("I22", i22::judge(step)),
-        ("I23", i23::judge(step, orders)),
-        ("permits", permits::judge(step)),
-        ("losses", losses::judge(step)),
-        ("members", members::judge(step)),
-        ("holds", holds::judge(step, orders)),
-        ("windows", windows::judge(step, orders)),
-        ("canaries", canaries::judge(step, orders)),
-        ("zones", overrides::zones_in_turn(step, orders)),
-        ("corrections", corrections::judge(step, orders)),
-        ("previews", previews::judge(step, orders)),
+pub fn check(step: &Step<'_>, history: &mut CommandHistory) -> Option<(&'static str, String)> {
+    let results = [
+        ("I10", i10::check_state(step)),
+        ("I11", i11::check_slot_rejection(step)),
+        ("I16", i16::check(step, history)),
+        ("I17", i17::check(step)),
+        ("I19", i19::check(step)),
+        ("I21", i21::check(step, history)),
+        ("I22", i22::check(step)),
+        ("I23", i23::check(step, history)),
+        ("permits", permits::check(step)),
+        ("losses", losses::check(step)),
+        ("members", members::check(step)),
+        ("holds", holds::check(step, history)),
+        ("windows", windows::check(step, history)),
+        ("canaries", canaries::check(step, history)),
+        ("zones", overrides::check_zone_order(step, history)),
+        ("corrections", corrections::check(step, history)),
+        ("previews", previews::check(step, history)),
     ];
-    orders.take(step);
-    let obeyed = [
-        ("I19", i19::stays_aborted(step, orders)),
-        ("holds", holds::last_as_told(step, orders)),
-        ("corrections", corrections::are_as_told(step, orders)),
-        ("overrides", overrides::are_as_told(step, orders)),
+    history.record(step);
+    let consistency = [
+        ("I19", i19::check_stays_aborted(step, history)),
+        ("holds", holds::check_matches_history(step, history)),
+        (
+            "corrections",
+            corrections::check_matches_history(step, history),
+        ),
+        ("overrides", overrides::check_matches_history(step, history)),
     ];
-    let mut judged = judged.into_iter().chain(obeyed);
-    facts::judge(step)
-        .or_else(|| judged.find_map(|(name, result)| result.err().map(|detail| (name, detail))))
+    let mut results = results.into_iter().chain(consistency);
+    facts::check(step)
+        .or_else(|| results.find_map(|(name, result)| result.err().map(|detail| (name, detail))))
 }

@@ -9,12 +9,12 @@ use aegis_updates_core::plans::progress::Status;
 use aegis_updates_core::plans::strategy::Order;
 use aegis_updates_core::state_machine::commands::Command;
 
-use super::orders::Orders;
+use super::orders::CommandHistory;
 use crate::simulation::oracle::Step;
 
 /// The gates that an operator may override. None of them protects the Raft quorum, the number of
 /// healthy databases or another operator's hold.
-pub const MAY_OPEN: [Gate; 4] = [
+pub const OVERRIDABLE: [Gate; 4] = [
     Gate::Outsiders,
     Gate::PreviousWave,
     Gate::Window,
@@ -23,19 +23,19 @@ pub const MAY_OPEN: [Gate; 4] = [
 
 /// Checks that an accepted override names an overridable gate, and that every plan has exactly the
 /// overrides that were requested. `history` must include this entry.
-pub fn are_as_told(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
-    let (Command::OverrideGate(said), Ok(_)) = (step.command, step.result) else {
+pub fn check_matches_history(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
+    let (Command::OverrideGate(command), Ok(_)) = (step.command, step.result) else {
         return Ok(());
     };
-    if !MAY_OPEN.contains(&said.gate) {
-        return Err(format!("the gate {} was overridden", said.gate));
+    if !OVERRIDABLE.contains(&command.gate) {
+        return Err(format!("the gate {} was overridden", command.gate));
     }
     for plan in step.after.plans.values() {
-        let told = orders.overridden.iter().filter(|(of, _)| *of == plan.id);
-        if !told.map(|(_, gate)| gate).eq(&plan.overridden) {
+        let requested = history.overridden.iter().filter(|(of, _)| *of == plan.id);
+        if !requested.map(|(_, gate)| gate).eq(&plan.overridden) {
             return Err(format!(
                 "{} overrides {:?}, but the requested overrides are {:?}",
-                plan.id, plan.overridden, orders.overridden
+                plan.id, plan.overridden, history.overridden
             ));
         }
     }
@@ -44,14 +44,14 @@ pub fn are_as_told(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
 
 /// Checks that, in zone order, a healthy node gets no grant until every node of the earlier zones
 /// is updated or skipped.
-pub fn zones_in_turn(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
+pub fn check_zone_order(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let Some((grant, plan)) = step.forward_grant() else {
         return Ok(());
     };
     let mut evidence = grant.evidence.iter();
     if plan.strategy.order != Order::Zone
         || evidence.any(|seen| seen.node == grant.node && !seen.healthy)
-        || orders.overridden.contains(&(plan.id, Gate::PreviousWave))
+        || history.overridden.contains(&(plan.id, Gate::PreviousWave))
     {
         return Ok(());
     }

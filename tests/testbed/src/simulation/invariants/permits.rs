@@ -16,11 +16,11 @@ use aegis_updates_core::state_machine::state::State;
 use crate::simulation::oracle::Step;
 
 /// Checks an accepted permit or revert against the state before the entry.
-pub fn judge(step: &Step<'_>) -> Result<(), String> {
+pub fn check(step: &Step<'_>) -> Result<(), String> {
     if let (Command::RevertNode(RevertNode { node, .. }), Some(before), Ok(_)) =
         (step.command, step.before, step.result)
     {
-        return before.nodes.get(node).map_or(Ok(()), stands_down);
+        return before.nodes.get(node).map_or(Ok(()), check_revert);
     }
     let (Command::AcceptPermit(AcceptPermit { node: name, permit }), Some(before), Ok(_)) =
         (step.command, step.before, step.result)
@@ -30,7 +30,7 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
     let Some(node) = before.nodes.get(name) else {
         return Err(format!("a permit was accepted for the unknown node {name}"));
     };
-    is_newest(node, permit)?;
+    check_newest(node, permit)?;
     let goal = node
         .intent
         .as_ref()
@@ -39,7 +39,7 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
         before
             .plans
             .get(&plan)
-            .is_some_and(|plan| wants(plan, name, goal))
+            .is_some_and(|plan| plan_requires(plan, name, goal))
     });
     if !wanted {
         return Err(format!(
@@ -48,9 +48,9 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
     }
     // I17: an update must not install a quarantined release. A rollback may restore the previous
     // binary even if that was quarantined later.
-    let brings = |plan| before.plans.get(&plan).is_some_and(Plan::is_update);
+    let is_update = |plan| before.plans.get(&plan).is_some_and(Plan::is_update);
     if let Some((Goal::Update { target, .. }, plan)) = goal
-        && brings(plan)
+        && is_update(plan)
         && before.quarantine.contains_key(&target.digest)
     {
         return Err(format!(
@@ -62,7 +62,7 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
         .nodes
         .get(name)
         .into_iter()
-        .flat_map(|node| &node.open)
+        .flat_map(|node| &node.open_permits)
         .filter(|open| (open.kind, open.generation) == (permit.kind, permit.generation))
         .collect();
     if counted != [permit] {
@@ -75,9 +75,9 @@ pub fn judge(step: &Step<'_>) -> Result<(), String> {
 
 /// Checks that a node that is being reverted has no restart permit. That permit is the commit
 /// point: after it, only the host's result or a rollback may end the generation.
-pub fn stands_down(node: &Node) -> Result<(), String> {
-    let second = |open: &&Permit| open.kind == PermitKind::Restart;
-    match node.open.iter().find(second) {
+pub fn check_revert(node: &Node) -> Result<(), String> {
+    let is_restart = |open: &&Permit| open.kind == PermitKind::Restart;
+    match node.open_permits.iter().find(is_restart) {
         None => Ok(()),
         Some(open) => Err(format!(
             "{} is reverted after its commit point, {open:?}",
@@ -88,26 +88,26 @@ pub fn stands_down(node: &Node) -> Result<(), String> {
 
 /// Checks that the permit is a new attempt for the node's newest generation, and that the host has
 /// not reported that generation's result.
-fn is_newest(node: &Node, permit: &Permit) -> Result<(), String> {
-    let overtaken = node.open.iter().any(|open| {
+fn check_newest(node: &Node, permit: &Permit) -> Result<(), String> {
+    let superseded = node.open_permits.iter().any(|open| {
         (open.kind, open.generation) == (permit.kind, permit.generation)
             && open.attempt >= permit.attempt
     });
-    if permit.generation != node.generation || node.answered.is_some() || overtaken {
+    if permit.generation != node.generation || node.result.is_some() || superseded {
         return Err(format!(
             "{permit:?} of {} is stale: generation {}, result {:?}, open permits {:?}",
-            node.name, node.generation, node.answered, node.open
+            node.name, node.generation, node.result, node.open_permits
         ));
     }
     Ok(())
 }
 
 /// Returns whether the current status of the plan and of the node calls for `goal`.
-fn wants(plan: &Plan, name: &NodeName, goal: &Goal) -> bool {
+fn plan_requires(plan: &Plan, name: &NodeName, goal: &Goal) -> bool {
     let Some(progress) = plan.nodes.get(name) else {
         return false;
     };
-    let turned = matches!(
+    let is_rolling_back = matches!(
         plan.status,
         Status::RollingBack
             | Status::Paused {
@@ -119,8 +119,10 @@ fn wants(plan: &Plan, name: &NodeName, goal: &Goal) -> bool {
         (Goal::Update { .. } | Goal::Drain, progress::Status::Updating { .. }) => {
             plan.status == Status::InProgress
         }
-        (Goal::Rollback { .. }, progress::Status::RollingBack { .. }) => turned,
-        (Goal::Rollback { .. }, progress::Status::Updating { .. }) => plan.is_rollback(),
+        (Goal::Rollback { .. }, progress::Status::RollingBack { .. }) => is_rolling_back,
+        (Goal::Rollback { .. }, progress::Status::Updating { .. }) => {
+            plan.is_running_rollback_plan()
+        }
         _ => false,
     }
 }
@@ -128,7 +130,7 @@ fn wants(plan: &Plan, name: &NodeName, goal: &Goal) -> bool {
 /// Checks that a host that swaps the binary holds a committed restart permit. `attempt` is the
 /// host's newest attempt at a permit of any kind. Passes if the node has already moved to another
 /// generation.
-pub fn used(
+pub fn check_swap(
     state: &State,
     name: &NodeName,
     generation: Generation,
@@ -146,11 +148,11 @@ pub fn used(
         kind: PermitKind::Restart,
         attempt,
     };
-    if node.open.contains(&wanted) {
+    if node.open_permits.contains(&wanted) {
         return Ok(());
     }
     Err(format!(
         "{name} swaps its binary for {generation} with attempt {attempt}, but the open permits are {:?}",
-        node.open
+        node.open_permits
     ))
 }

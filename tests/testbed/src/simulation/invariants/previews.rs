@@ -8,30 +8,30 @@ use aegis_updates_core::state_machine::commands::Command;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
 
-use super::orders::Orders;
+use super::orders::CommandHistory;
 use crate::simulation::oracle::Step;
 
 /// What a preview depends on: every member, with the running (or else installed) binary for those
 /// in the plan.
-pub type Picture = Vec<(MemberId, Option<Digest>)>;
+pub type PreviewBasis = Vec<(MemberId, Option<Digest>)>;
 
-pub fn picture(state: &State, plan: PlanId) -> Picture {
-    let asked = state.plans[&plan].asked_nodes.as_ref();
+pub fn capture_basis(state: &State, plan: PlanId) -> PreviewBasis {
+    let selected = state.plans[&plan].requested_nodes.as_ref();
     let nodes = state.nodes.values().map(|node| {
         let runs = node.database.digest.or(node.database.installed);
-        let is_asked = asked.is_none_or(|asked| asked.contains(&node.name));
-        (node.member, runs.filter(|_| is_asked))
+        let is_selected = selected.is_none_or(|selected| selected.contains(&node.name));
+        (node.member, runs.filter(|_| is_selected))
     });
     nodes.collect()
 }
 
-pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
+pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let Command::ExecutePlan(execute) = step.command else {
         return Ok(());
     };
     let plan = execute.plan;
-    let seen = execute.basis.and_then(|basis| orders.previews.get(&basis));
-    let is_outdated = || seen.is_some_and(|seen| *seen != picture(step.after, plan));
+    let seen = execute.basis.and_then(|basis| history.previews.get(&basis));
+    let is_outdated = || seen.is_some_and(|seen| *seen != capture_basis(step.after, plan));
     match step.result {
         Ok(Reply::Plan { .. }) if is_outdated() => {
             Err(format!("{plan} started with an outdated preview"))

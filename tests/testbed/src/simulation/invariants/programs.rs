@@ -6,25 +6,27 @@
 //! rollback. A serving database whose hook failed is not stopped.
 
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::fleet::observation::Answer;
+use aegis_updates_core::fleet::observation::IntentResult;
 
 /// The outcome of one run of a host's checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    Yes,
-    No,
-    Silence,
+pub enum CheckOutcome {
+    Passed,
+    Failed,
+    NoResult,
 }
 
 /// The message of a failed check in the simulation.
-pub const OBJECTION: &str = "its check has an objection";
+pub const CHECK_FAILURE: &str = "its check has an objection";
 
 /// Checks that a host's result agrees with `checked`, the newest outcome of its checks for the same
 /// generation.
-pub fn answered(answer: &Answer, checked: Option<Verdict>) -> Result<(), String> {
+pub fn check_result(answer: &IntentResult, checked: Option<CheckOutcome>) -> Result<(), String> {
     let wanted = match answer {
-        Answer::Updated { .. } => Verdict::Yes,
-        Answer::Failed { detail, .. } if detail.contains(OBJECTION) => Verdict::No,
+        IntentResult::Updated { .. } => CheckOutcome::Passed,
+        IntentResult::Failed { detail, .. } if detail.contains(CHECK_FAILURE) => {
+            CheckOutcome::Failed
+        }
         _ => return Ok(()),
     };
     if checked == Some(wanted) {
@@ -37,8 +39,12 @@ pub fn answered(answer: &Answer, checked: Option<Verdict>) -> Result<(), String>
 }
 
 /// Checks that a host runs exactly the configured hooks for an update, and none for a rollback.
-pub fn hooks(run: &[NodeName], asked: &[NodeName], goes_back: bool) -> Result<(), String> {
-    let wanted = if goes_back { &[] } else { asked };
+pub fn check_hooks(
+    run: &[NodeName],
+    configured: &[NodeName],
+    is_rollback: bool,
+) -> Result<(), String> {
+    let wanted = if is_rollback { &[] } else { configured };
     if run == wanted {
         Ok(())
     } else {
@@ -47,7 +53,7 @@ pub fn hooks(run: &[NodeName], asked: &[NodeName], goes_back: bool) -> Result<()
 }
 
 /// Checks that a host does not stop a healthy database after one of its hooks failed.
-pub fn stopped(hook_failed: bool) -> Result<(), String> {
+pub fn check_stop(hook_failed: bool) -> Result<(), String> {
     if hook_failed {
         Err("stops a healthy database after its hook failed".to_owned())
     } else {
@@ -56,24 +62,35 @@ pub fn stopped(hook_failed: bool) -> Result<(), String> {
 }
 
 #[test]
-fn an_update_against_its_check_and_hooks_that_are_left_out_or_not_heeded() {
+fn catches_ignored_checks_and_hooks() {
     use aegis_updates_core::base::failure::Class;
     use aegis_updates_core::fleet::observation::Rejoin;
     use aegis_updates_core::plans::progress::Step;
 
     let rejoin = Rejoin::Own;
-    let failed = Answer::Failed {
+    let failed = IntentResult::Failed {
         step: Step::Soaking,
         class: Class::HealthGateFailed,
-        detail: OBJECTION.to_owned(),
+        detail: CHECK_FAILURE.to_owned(),
     };
-    let verdicts = [Verdict::Yes, Verdict::No, Verdict::Silence].map(Some);
-    let judged = |answer| verdicts.map(|verdict| answered(&answer, verdict).is_ok());
-    assert_eq!(judged(Answer::Updated { rejoin }), [true, false, false]);
-    assert_eq!(judged(failed), [false, true, false]);
-    assert!(answered(&Answer::Updated { rejoin }, None).is_err());
-    let asked = ["migrate".parse().unwrap()];
-    assert_eq!(hooks(&asked, &asked, false), Ok(()));
-    assert!(hooks(&[], &asked, false).is_err() && hooks(&asked, &asked, true).is_err());
-    assert!(stopped(false).is_ok() && stopped(true).is_err());
+    let verdicts = [
+        CheckOutcome::Passed,
+        CheckOutcome::Failed,
+        CheckOutcome::NoResult,
+    ]
+    .map(Some);
+    let accepted = |answer| verdicts.map(|verdict| check_result(&answer, verdict).is_ok());
+    assert_eq!(
+        accepted(IntentResult::Updated { rejoin }),
+        [true, false, false]
+    );
+    assert_eq!(accepted(failed), [false, true, false]);
+    assert!(check_result(&IntentResult::Updated { rejoin }, None).is_err());
+    let configured = ["migrate".parse().unwrap()];
+    assert_eq!(check_hooks(&configured, &configured, false), Ok(()));
+    assert!(
+        check_hooks(&[], &configured, false).is_err()
+            && check_hooks(&configured, &configured, true).is_err()
+    );
+    assert!(check_stop(false).is_ok() && check_stop(true).is_err());
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::plans::plan::{Plan, Status};
 use aegis_updates_core::state_machine::standing;
-use aegis_updates_core::state_machine::standing::{Residency, Standing, decisive};
+use aegis_updates_core::state_machine::standing::{Residency, ScopeStatus, relevant_plans};
 use aegis_updates_core::state_machine::state::State;
 
 /// A status change, as the names of its source and its destination in the edge tables.
@@ -19,8 +19,8 @@ pub type Edge = (String, String);
 
 /// The status of a scope after one entry, with the plans that determine it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Look {
-    pub standing: Standing,
+pub struct ScopeSample {
+    pub status: ScopeStatus,
     /// The update whose release defines the residency. `None` if the operation in progress concerns
     /// another update.
     pub update: Option<PlanId>,
@@ -32,12 +32,12 @@ pub struct Look {
     pub is_completed: bool,
 }
 
-impl Look {
+impl ScopeSample {
     pub fn at(state: &State, nodes: &BTreeSet<NodeName>) -> Self {
-        let (plan, update) = decisive(state, nodes);
+        let (plan, update) = relevant_plans(state, nodes);
         let update = update.map(|update| update.id);
-        let is_about_it = plan.is_some_and(|plan| plan.takes_back.or(Some(plan.id)) == update);
-        let brings = plan.filter(|plan| plan.is_update());
+        let is_about_it = plan.is_some_and(|plan| plan.rolls_back.or(Some(plan.id)) == update);
+        let update_plan = plan.filter(|plan| plan.is_update());
         let completed = |plan: &Plan| {
             let mut there = nodes.iter().filter_map(|name| state.nodes.get(name));
             plan.status == Status::Completed
@@ -45,30 +45,31 @@ impl Look {
                 && there.any(|node| node.database.digest.is_some())
         };
         Self {
-            standing: Standing::of(state, nodes),
+            status: ScopeStatus::of(state, nodes),
             update: update.filter(|_| is_about_it),
             plan: plan.map(|plan| plan.id),
             // A hard fork that is rolling back is exempt. Its nodes do not wait long for each
             // other, because no other node can serve the clients.
-            is_hard_fork: brings.is_some_and(|plan| plan.strategy.hard_fork && plan.goes_forward()),
-            is_completed: brings.is_some_and(completed),
+            is_hard_fork: update_plan
+                .is_some_and(|plan| plan.strategy.hard_fork && plan.is_advancing()),
+            is_completed: update_plan.is_some_and(completed),
         }
     }
 }
 
 /// Checks the change of the transition alone, even if the plan has changed. Returns the edge that
 /// was taken, if any.
-pub fn transition(before: &Look, now: &Look) -> Result<Option<Edge>, String> {
-    let [from, to] = [before, now].map(|look| format!("{:?}", look.standing.transition));
-    drawn(standing::EDGES, from, to)
+pub fn transition(before: &ScopeSample, now: &ScopeSample) -> Result<Option<Edge>, String> {
+    let [from, to] = [before, now].map(|sample| format!("{:?}", sample.status.transition));
+    find_edge(standing::EDGES, from, to)
 }
 
 /// Checks the change of residency and transition together, and returns the edges that were taken.
 /// One entry can take two edges: one for a host's report and one for its consequence.
-pub fn product(before: &Look, now: &Look) -> Result<Vec<Edge>, String> {
-    let (was, is) = (before.standing, now.standing);
-    let meet = is.residency == Residency::Coexisting && was.residency != is.residency;
-    if now.is_hard_fork && meet {
+pub fn check_product(before: &ScopeSample, now: &ScopeSample) -> Result<Vec<Edge>, String> {
+    let (was, is) = (before.status, now.status);
+    let starts_coexisting = is.residency == Residency::Coexisting && was.residency != is.residency;
+    if now.is_hard_fork && starts_coexisting {
         return Err("old and new run at once in a hard fork".to_owned());
     }
     let ends = now.plan == before.plan && now.is_completed && !before.is_completed;
@@ -78,18 +79,22 @@ pub fn product(before: &Look, now: &Look) -> Result<Vec<Edge>, String> {
     if now.update.is_none() || now.update != before.update {
         return Ok(Vec::new());
     }
-    let between = Standing {
+    let between = ScopeStatus {
         residency: is.residency,
         ..was
     };
     let legs = [(was, between), (between, is)];
-    let legs = legs.map(|(from, to)| drawn(standing::PRODUCT, from.name(), to.name()));
+    let legs = legs.map(|(from, to)| find_edge(standing::PRODUCT, from.name(), to.name()));
     legs.into_iter().filter_map(Result::transpose).collect()
 }
 
 /// Looks up a status change in `edges`. Returns `None` if the status did not change, and an error
 /// if the edge is not listed.
-fn drawn(edges: &[(&str, &str, &str)], from: String, to: String) -> Result<Option<Edge>, String> {
+fn find_edge(
+    edges: &[(&str, &str, &str)],
+    from: String,
+    to: String,
+) -> Result<Option<Edge>, String> {
     if from == to {
         return Ok(None);
     }
@@ -101,12 +106,12 @@ fn drawn(edges: &[(&str, &str, &str)], from: String, to: String) -> Result<Optio
 }
 
 #[test]
-fn an_edge_that_is_not_drawn_and_the_illegal_combinations() {
+fn catches_unlisted_edges_and_illegal_combinations() {
     use standing::Residency::{Coexisting, LegacyOnly, TargetOnly};
     use standing::Transition::{CuttingOver, Idle, RollingBack};
 
-    let look = |residency, transition| Look {
-        standing: Standing {
+    let sample = |residency, transition| ScopeSample {
+        status: ScopeStatus {
             residency,
             transition,
         },
@@ -115,21 +120,24 @@ fn an_edge_that_is_not_drawn_and_the_illegal_combinations() {
         is_hard_fork: false,
         is_completed: false,
     };
-    let rolls = look(Coexisting, CuttingOver);
-    let completed = |residency| Look {
+    let rolls = sample(Coexisting, CuttingOver);
+    let completed = |residency| ScopeSample {
         is_completed: true,
-        ..look(residency, Idle)
+        ..sample(residency, Idle)
     };
-    assert_eq!(product(&rolls, &completed(TargetOnly)).unwrap().len(), 2);
-    assert!(product(&rolls, &completed(Coexisting)).is_err());
-    assert!(product(&look(Coexisting, RollingBack), &rolls).is_err());
-    let (old, is_hard_fork) = (look(LegacyOnly, CuttingOver), true);
-    assert!(product(&old, &rolls).is_ok());
-    let forks = Look {
+    assert_eq!(
+        check_product(&rolls, &completed(TargetOnly)).unwrap().len(),
+        2
+    );
+    assert!(check_product(&rolls, &completed(Coexisting)).is_err());
+    assert!(check_product(&sample(Coexisting, RollingBack), &rolls).is_err());
+    let (old, is_hard_fork) = (sample(LegacyOnly, CuttingOver), true);
+    assert!(check_product(&old, &rolls).is_ok());
+    let forks = ScopeSample {
         is_hard_fork,
         ..rolls
     };
-    assert!(product(&old, &forks).is_err());
-    let waits = look(LegacyOnly, standing::Transition::AwaitingCutover);
-    assert!(product(&rolls, &waits).is_err() && transition(&rolls, &waits).is_ok());
+    assert!(check_product(&old, &forks).is_err());
+    let waits = sample(LegacyOnly, standing::Transition::AwaitingCutover);
+    assert!(check_product(&rolls, &waits).is_err() && transition(&rolls, &waits).is_ok());
 }

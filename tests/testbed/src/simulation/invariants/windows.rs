@@ -5,7 +5,7 @@
 use aegis_updates_core::plans::gates::Gate;
 use aegis_updates_core::plans::progress::Status;
 
-use super::orders::Orders;
+use super::orders::CommandHistory;
 use crate::simulation::oracle::Step;
 
 const MINUTE_MS: u64 = 60_000;
@@ -13,16 +13,16 @@ const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 /// The time that the estimate allows for stopping and starting a database.
 const RESTART_MS: u64 = 5_000;
 
-pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
+pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let Some((grant, plan)) = step.forward_grant() else {
         return Ok(());
     };
     let window = plan.strategy.window.as_ref();
-    let Some(window) = window.filter(|_| !orders.overridden.contains(&(plan.id, Gate::Window)))
+    let Some(window) = window.filter(|_| !history.overridden.contains(&(plan.id, Gate::Window)))
     else {
         return Ok(());
     };
-    let (begins_ms, ends_ms) = hours(&window.to_string());
+    let (begins_ms, ends_ms) = parse_window(&window.to_string());
     let now_ms = step.after.head.clock.wall_ms % DAY_MS;
     if !(begins_ms..ends_ms).contains(&now_ms) {
         return Err(format!(
@@ -35,7 +35,7 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
     let staged = plan.nodes.values();
     let staged = staged.filter(|node| node.status == Status::Staged).count() as u64;
     let all_ms = one_ms * staged.div_ceil(plan.strategy.max_unavailable.into());
-    let is_first = !orders.begun.contains(&plan.id);
+    let is_first = !history.granted.contains(&plan.id);
     let needed_ms = if is_first && all_ms <= ends_ms - begins_ms {
         all_ms
     } else {
@@ -52,7 +52,7 @@ pub fn judge(step: &Step<'_>, orders: &Orders) -> Result<(), String> {
 
 /// Returns the start and the end of a window in milliseconds since midnight. Supports only the form
 /// that the simulation generates, such as `daily 20:26-20:28`, which never spans midnight.
-fn hours(window: &str) -> (u64, u64) {
+fn parse_window(window: &str) -> (u64, u64) {
     let numbers = window.split([' ', ':', '-']).skip(1);
     let numbers: Vec<u64> = numbers.map(|number| number.parse().unwrap()).collect();
     let at = |first: usize| (numbers[first] * 60 + numbers[first + 1]) * MINUTE_MS;

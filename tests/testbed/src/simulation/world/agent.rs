@@ -13,10 +13,10 @@ use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::observation::{Database, Observation};
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::{
-    Action, Applied, Effect, HealthProbe, Host as Machine, Input, Ledger, Now, Process as Seen,
-    advance,
+    Action, AppliedState, Effect, HealthProbe, Host as Machine, Input, Ledger, Now,
+    Process as Seen, advance,
 };
-use aegis_updates_core::plans::spec::Until;
+use aegis_updates_core::plans::spec::DrainExpiry;
 use aegis_updates_core::state_machine::commands::{AcceptPermit, Command};
 
 use super::caches::{Arrival, Barrier};
@@ -29,31 +29,31 @@ pub struct Agent {
     /// The in-memory state machine. `None` while the daemon is down or waits for the executor's
     /// lock.
     pub machine: Option<Machine>,
-    pub running: Option<Running>,
+    pub running: Option<RunningEffect>,
     /// Increases with each start of the daemon.
-    pub life: u64,
+    pub incarnation: u64,
     /// When this host last had proof that the cluster can commit, in true simulation time.
     pub contact_ms: u64,
     /// Sequence number of the newest traced report. Resent reports are not traced.
-    pub said: u64,
+    pub traced_sequence: u64,
 }
 
 /// The effect in progress. After a daemon crash it may continue as an orphaned child process that
 /// holds the executor's lock.
 #[derive(Debug, Clone)]
-pub struct Running {
+pub struct RunningEffect {
     pub id: u64,
-    pub act: Effect,
+    pub effect: Effect,
     /// The binary that was running when the effect started.
     pub process: Option<Digest>,
-    pub life: u64,
+    pub incarnation: u64,
     pub effect_done: bool,
     pub orphan: bool,
 }
 
 /// A message from a host to the leader.
 #[derive(Debug, Clone)]
-pub enum Letter {
+pub enum Message {
     Report(Observation),
     /// A permit request. It carries its arrival while it waits at the leader's cache barrier.
     Permit(NodeName, Permit, Option<Arrival>),
@@ -67,21 +67,21 @@ impl Agent {
             disk: Ledger::new(node),
             machine: None,
             running: None,
-            life: 0,
+            incarnation: 0,
             contact_ms: 0,
-            said: 0,
+            traced_sequence: 0,
         }
     }
 }
 
 /// Returns whether the agent already has this node's current state. Avoids building an `Applied`,
 /// because it runs after every entry.
-fn says_the_same(known: &Applied, node: &Node, live: bool) -> bool {
+fn is_unchanged(known: &AppliedState, node: &Node, live: bool) -> bool {
     known.sequence == node.sequence
         && known.generation == node.generation
         && known.live == live
-        && known.open == node.open
-        && known.answered == node.answered
+        && known.open == node.open_permits
+        && known.answered == node.result
         && known.intent == node.intent
 }
 
@@ -93,10 +93,10 @@ impl World {
         member.daemon = Daemon::Up;
         member.lead = None;
         (member.applied_ms, member.stamped_ms) = (now, now);
-        member.agent.life += 1;
+        member.agent.incarnation += 1;
         member.agent.contact_ms = now;
         member.agent.machine = None;
-        self.restore_image(id);
+        self.reload_state(id);
         self.take_lock(id);
     }
 
@@ -108,12 +108,12 @@ impl World {
             return;
         }
         member.agent.machine = Some(Machine::new(member.agent.disk.clone()));
-        self.tell(id, Input::Restarted);
-        self.lap_agent(id);
+        self.send_input(id, Input::Restarted);
+        self.step_agent(id);
     }
 
     /// Sends the agent its periodic inputs: leader contact, applied state and a health probe.
-    pub fn lap_agent(&mut self, id: MemberId) {
+    pub fn step_agent(&mut self, id: MemberId) {
         if !self.member(id).is_awake() {
             return;
         }
@@ -121,18 +121,19 @@ impl World {
         let member = self.member(id);
         let contact = member.agent.contact_ms.max(member.booted_ms);
         let at_ms = member.boot_ms(contact);
-        self.tell(id, Input::Contact { at_ms });
-        self.wake_agent(id);
-        self.look(id);
+        self.send_input(id, Input::Contact { at_ms });
+        self.send_applied_state(id);
+        self.probe(id);
     }
 
     /// Returns the delay until this daemon's next step. It is shorter on a leader and while work is
     /// in progress.
-    pub fn lap_gap(&mut self, id: MemberId) -> u64 {
+    pub fn step_interval_ms(&mut self, id: MemberId) -> u64 {
         let member = self.member(id);
         let works = member.agent.machine.as_ref().is_some_and(|machine| {
             let ledger = &machine.ledger;
-            ledger.flight.is_some() || ledger.work.as_ref().is_some_and(|work| !work.is_answered())
+            ledger.in_flight.is_some()
+                || ledger.work.as_ref().is_some_and(|work| !work.is_answered())
         });
         if works || member.lead.is_some() {
             self.random.between(100, 250)
@@ -142,7 +143,7 @@ impl World {
     }
 
     /// Sends the agent its node's record from this member's applied state, if it may have changed.
-    pub fn wake_agent(&mut self, id: MemberId) {
+    pub fn send_applied_state(&mut self, id: MemberId) {
         let member = self.member(id);
         let (Some(node), Some(machine)) = (member.state.node_of_member(id), &member.agent.machine)
         else {
@@ -152,12 +153,13 @@ impl World {
             .intent
             .as_ref()
             .and_then(|intent| member.state.plans.get(&intent.plan));
-        let live = plan.is_some_and(|plan| plan.status.is_live());
+        let live = plan.is_some_and(|plan| plan.status.is_active());
         let known = machine.memory.applied.as_ref();
         // A hard fork also depends on other nodes and a drain on the time, so always resend those.
-        let alone = plan.is_none_or(|plan| !plan.strategy.hard_fork && plan.until.is_none());
+        let is_self_contained =
+            plan.is_none_or(|plan| !plan.strategy.hard_fork && plan.until.is_none());
         let contact = member.agent.contact_ms.max(member.booted_ms);
-        let is_over = |until: Until| {
+        let is_over = |until: DrainExpiry| {
             if self.now.saturating_sub(contact) < ISOLATED_AFTER.0 {
                 until.run_ms <= member.state.run_ms()
             } else {
@@ -166,35 +168,38 @@ impl World {
         };
         let until = plan.and_then(|plan| plan.until);
         let is_over = until.is_some_and(is_over);
-        if !(alone && known.is_some_and(|known| says_the_same(known, node, live))) {
-            self.tell(id, Input::Applied(Applied::of(node, plan, is_over)));
+        if !(is_self_contained && known.is_some_and(|known| is_unchanged(known, node, live))) {
+            self.send_input(
+                id,
+                Input::AppliedState(AppliedState::for_node(node, plan, is_over)),
+            );
         }
     }
 
     /// Probes the database and sends the result to the agent.
-    pub fn look(&mut self, id: MemberId) {
+    pub fn probe(&mut self, id: MemberId) {
         let now = self.now;
         let database = self.database(id);
         let member = self.member(id);
-        let look = HealthProbe {
+        let health_probe = HealthProbe {
             at_ms: member.boot_ms(now),
-            answers: database.healthy,
-            unseen: None,
+            reports_healthy: database.healthy,
+            process_error: None,
             database,
             process: member.host.process.as_ref().map(|process| Seen {
                 pid: process.run as u32,
                 started: process.started_ms,
-                kept: true,
+                supervised: true,
             }),
             detail: None,
-            serves_alone: self.setting.serves_alone,
+            serves_alone: self.config.serves_alone,
             managed: Default::default(),
         };
         if member.agent.machine.is_some() {
-            let serves = look.database.healthy && !member.host.is_restless(now);
-            self.truth.looked(id, serves);
+            let serves = health_probe.database.healthy && !member.host.is_crash_looping(now);
+            self.truth.record_probe(id, serves);
         }
-        self.tell(id, Input::HealthProbe(look));
+        self.send_input(id, Input::HealthProbe(health_probe));
     }
 
     fn database(&self, id: MemberId) -> Database {
@@ -206,7 +211,7 @@ impl World {
                 .process
                 .as_ref()
                 .filter(|process| process.is_healthy(self.now))
-                .map(super::host::Process::says_version),
+                .map(super::host::Process::reported_version),
             healthy: host.is_healthy(self.now),
             drained: host.drained,
         }
@@ -214,21 +219,21 @@ impl World {
 
     /// Passes one input to `advance` and performs its actions in order. The daemon may crash before
     /// any of them.
-    pub fn tell(&mut self, id: MemberId, input: Input) {
+    pub fn send_input(&mut self, id: MemberId, input: Input) {
         if !self.member(id).is_awake() {
             return;
         }
         let clock = self.boot_clock(id);
-        let took = self.takes_peers_word(id);
+        let relied_on_peers = self.relies_on_peers(id);
         let Some(machine) = &mut self.member_mut(id).agent.machine else {
             return;
         };
         let actions = advance(machine, input, clock);
-        if !took && self.takes_peers_word(id) {
-            self.was_seen_again(id);
+        if !relied_on_peers && self.relies_on_peers(id) {
+            self.check_rejoin_evidence(id);
         }
         for action in actions {
-            if self.crashes_here(id) {
+            if self.maybe_crash(id) {
                 return;
             }
             self.perform(id, action);
@@ -255,27 +260,27 @@ impl World {
                 }
                 let work = agent.disk.work.as_ref().filter(|work| work.is_answered());
                 if let Some(work) = work.cloned() {
-                    self.truth.decided(id, &work);
+                    self.truth.record_result(id, &work);
                 }
             }
             Action::SetReady(ready) => {
                 if self.member(id).host.ready != ready {
-                    self.trace.say(now, format_args!("{name} ready={ready}"));
+                    self.trace.record(now, format_args!("{name} ready={ready}"));
                     self.member_mut(id).host.ready = ready;
-                    self.truth.traffic(id, &self.members, now, !ready);
-                    self.judge_data(id, false);
+                    self.truth.record_readiness(id, &self.members, now, !ready);
+                    self.check_data_invariant(id, false);
                 }
             }
             Action::HealthProbe => {
                 let at = now + self.random.between(5, 40);
-                self.at_time(at, Event::HealthProbe(id));
+                self.schedule(at, Event::HealthProbe(id));
             }
             Action::Propose(observation) => {
                 let agent = &mut self.member_mut(id).agent;
-                if agent.said < observation.sequence {
-                    agent.said = observation.sequence;
-                    self.answers_truly(id, &observation.report);
-                    self.trace.say(
+                if agent.traced_sequence < observation.sequence {
+                    agent.traced_sequence = observation.sequence;
+                    self.check_reported_result(id, &observation.report);
+                    self.trace.record(
                         now,
                         format_args!(
                             "{name} reports {} {}: {:?}",
@@ -283,31 +288,34 @@ impl World {
                         ),
                     );
                 }
-                self.send(id, Letter::Report(observation));
+                self.send(id, Message::Report(observation));
             }
-            Action::Ask(permit) => {
+            Action::RequestPermit(permit) => {
                 if permit.kind == PermitKind::Restart {
-                    self.truth.asked(id, now);
+                    self.truth.record_restart_request(id, now);
                 }
-                self.trace.say(
+                self.trace.record(
                     now,
                     format_args!(
                         "{name} asks {:?} {} attempt {}",
                         permit.kind, permit.generation, permit.attempt
                     ),
                 );
-                self.send(id, Letter::Permit(name, permit, None));
+                self.send(id, Message::Permit(name, permit, None));
             }
-            Action::Run { id: act, act: what } => self.run_act(id, act, what),
+            Action::Run {
+                id: act,
+                effect: what,
+            } => self.start_effect(id, act, what),
             Action::Cancel { id: act } => {
                 let at = now + self.random.between(5, 60);
-                let life = self.member(id).agent.life;
-                self.at_time(
+                let incarnation = self.member(id).agent.incarnation;
+                self.schedule(
                     at,
-                    Event::ActEnds {
+                    Event::FinishEffect {
                         member: id,
-                        act,
-                        life,
+                        effect_id: act,
+                        incarnation,
                         cancelled: true,
                     },
                 );
@@ -317,35 +325,35 @@ impl World {
 
     /// Sends a message to the leader that this member knows. In the fault phase it may be lost,
     /// delayed or duplicated.
-    pub fn send(&mut self, from: MemberId, letter: Letter) {
+    pub fn send(&mut self, from: MemberId, message: Message) {
         let Some(to) = self.known_leader(from) else {
-            self.coverage.letters_lost += 1;
+            self.coverage.messages_lost += 1;
             return;
         };
-        let copies = if self.faulty() && self.random.percent(4) {
+        let copies = if self.in_fault_phase() && self.random.percent(4) {
             2
         } else {
             1
         };
-        self.coverage.letters_doubled += copies - 1;
+        self.coverage.messages_duplicated += copies - 1;
         for _ in 0..copies {
-            if self.faulty() && self.random.percent(3) {
-                self.coverage.letters_lost += 1;
+            if self.in_fault_phase() && self.random.percent(3) {
+                self.coverage.messages_lost += 1;
                 continue;
             }
-            let late = self.faulty() && self.random.percent(4);
-            self.coverage.letters_late += u64::from(late);
+            let late = self.in_fault_phase() && self.random.percent(4);
+            self.coverage.messages_late += u64::from(late);
             let delay = if late {
                 self.random.between(500, 6_000)
             } else {
                 self.random.between(1, 30)
             };
-            self.at_time(
+            self.schedule(
                 self.now + delay,
-                Event::Letter {
+                Event::Message {
                     from,
                     to,
-                    letter: Box::new(letter.clone()),
+                    message: Box::new(message.clone()),
                 },
             );
         }
@@ -359,14 +367,14 @@ impl World {
             return Some(from);
         }
         let leader = self.log.leader?;
-        let heard = self.links.passes(leader, from);
+        let heard = self.links.is_connected(leader, from);
         let known = member.state.head.term.leader;
         if heard { Some(leader) } else { known }
     }
 
     /// Delivers a message. The recipient drops it unless it believes that it is the leader.
-    pub fn letter(&mut self, from: MemberId, to: MemberId, letter: Letter) {
-        if !self.is_awake(to) || !self.links.passes(from, to) || self.member(from).removed {
+    pub fn receive_message(&mut self, from: MemberId, to: MemberId, message: Message) {
+        if !self.is_awake(to) || !self.links.is_connected(from, to) || self.member(from).removed {
             return;
         }
         let (now, name) = (self.now, self.member(from).name.clone());
@@ -374,59 +382,59 @@ impl World {
             return;
         };
         let actor = Principal::Member { member: from };
-        match letter {
-            Letter::Sample(sample, wall_ms, applied) => {
-                lead.hear(name, sample, applied, now);
+        match message {
+            Message::Sample(sample, wall_ms, applied) => {
+                lead.record_sample(name, sample, applied, now);
                 lead.clocks.insert(from, (now, wall_ms));
             }
-            Letter::Report(observation) => {
+            Message::Report(observation) => {
                 self.append(to, actor, None, Command::Observe(observation));
             }
-            Letter::Permit(node, permit, arrival) => {
+            Message::Permit(node, permit, arrival) => {
                 let arrival = arrival.unwrap_or_else(|| self.arrival(to));
-                self.permit_arrives(from, to, (node, permit), arrival);
+                self.handle_permit_request(from, to, (node, permit), arrival);
             }
         }
     }
 
-    fn permit_arrives(
+    fn handle_permit_request(
         &mut self,
         from: MemberId,
         to: MemberId,
         (node, permit): (NodeName, Permit),
         arrival: Arrival,
     ) {
-        let judged = match self.barrier(to, (&node, &permit), arrival) {
-            Barrier::Open => self.judge_permit(to, &node, &permit),
-            Barrier::Shut(reason) => Err(reason),
+        let result = match self.evaluate_barrier(to, (&node, &permit), arrival) {
+            Barrier::Open => self.evaluate_permit(to, &node, &permit),
+            Barrier::Rejected(reason) => Err(reason),
             Barrier::Waits => {
-                let letter = Box::new(Letter::Permit(node, permit, Some(arrival)));
-                return self.at_time(self.now + 100, Event::Letter { from, to, letter });
+                let message = Box::new(Message::Permit(node, permit, Some(arrival)));
+                return self.schedule(self.now + 100, Event::Message { from, to, message });
             }
         };
-        match judged {
+        match result {
             Ok(()) => {
-                self.passed_barrier(to, (&node, &permit), arrival);
+                self.check_barrier_passed(to, (&node, &permit), arrival);
                 let actor = Principal::Member { member: from };
                 self.append(to, actor, None, AcceptPermit { node, permit }.into());
             }
             Err(reason) => {
-                self.trace.say(
+                self.trace.record(
                     self.now,
                     format_args!("{node} {:?} refused by member {to}: {reason}", permit.kind),
                 );
-                self.answer(to, from, Input::PermitRefused { permit, reason });
+                self.respond(to, from, Input::PermitRefused { permit, reason });
             }
         }
     }
 
     /// Sends the leader's response to a host. It may be lost.
-    pub fn answer(&mut self, from: MemberId, to: MemberId, input: Input) {
-        if self.links.passes(from, to) && !(self.faulty() && self.random.percent(5)) {
+    pub fn respond(&mut self, from: MemberId, to: MemberId, input: Input) {
+        if self.links.is_connected(from, to) && !(self.in_fault_phase() && self.random.percent(5)) {
             let at = self.now + self.random.between(1, 30);
-            self.at_time(
+            self.schedule(
                 at,
-                Event::Answer {
+                Event::Response {
                     to,
                     input: Box::new(input),
                 },
@@ -435,7 +443,7 @@ impl World {
     }
 
     /// Sends a health sample to the leader.
-    pub fn sample(&mut self, id: MemberId) {
+    pub fn send_sample(&mut self, id: MemberId) {
         let member = self.member(id);
         let Some(machine) = member.agent.machine.as_ref().filter(|_| member.is_awake()) else {
             return;
@@ -454,6 +462,6 @@ impl World {
             remarks: Default::default(),
         };
         let (wall_ms, applied) = (member.wall_ms(self.now), member.applied as u64);
-        self.send(id, Letter::Sample(sample, wall_ms, applied));
+        self.send(id, Message::Sample(sample, wall_ms, applied));
     }
 }

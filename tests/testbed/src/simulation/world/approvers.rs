@@ -11,7 +11,7 @@ use aegis_updates_core::scopes::RollbackPreference::{Automatic, Manual};
 use aegis_updates_core::scopes::Scope;
 use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
 use aegis_updates_core::state_machine::commands::{
-    ApprovePlan, ChangeSettings, Command, CreateToken, DropScope, EditPlan, HoldRolls, KeepScope,
+    ApprovePlan, ChangeSettings, Command, CreateToken, DropScope, EditPlan, HoldRolls, PutScope,
     ReplaceAdmin, RevokeToken, RotateToken,
 };
 
@@ -19,54 +19,54 @@ use super::{World, keys};
 
 pub const APPROVER: &str = "approver";
 /// The administrator to be replaced, an approver that she creates, and her successor.
-const OLD: &str = "olga";
+const OLD_ADMIN: &str = "olga";
 const FRIEND: &str = "fred";
-const NEW: &str = "nina";
+const NEW_ADMIN: &str = "nina";
 const SCRIPT: &str = "script";
 /// Includes the operator, who creates the plans and also has a key.
-const SIGNERS: [&str; 6] = ["ann", "bob", "eve", "operator", OLD, FRIEND];
+const SIGNERS: [&str; 6] = ["ann", "bob", "eve", "operator", OLD_ADMIN, FRIEND];
 const TTL_MS: u64 = 86_400_000;
 
 impl World {
-    pub fn approvers_act(&mut self) {
+    pub fn step_approvers(&mut self) {
         let state = &self.oracle.state;
-        if !state.tokens.contains_key(&NEW.to_owned()) {
-            return self.bring_people_in();
+        if !state.tokens.contains_key(&NEW_ADMIN.to_owned()) {
+            return self.create_users();
         }
         let waits = |plan: &&Plan| plan.status == Status::Pending;
         let pending = state.plans.open().rfind(waits).cloned();
         if let Some(plan) = pending {
-            if self.chance.percent(10) {
-                return self.choose_another_file(&plan);
+            if self.actor_random.percent(10) {
+                return self.change_digest_and_approve(&plan);
             }
             for who in SIGNERS {
-                if self.chance.percent(50) {
+                if self.actor_random.percent(50) {
                     self.approve(who, &plan);
                 }
             }
         }
-        match self.chance.between(0, 99) {
-            0..=9 => self.keep_scopes(),
+        match self.actor_random.between(0, 99) {
+            0..=9 => self.put_scopes(),
             10..=15 => {
-                let name = scope_name(self.chance.between(0, 1) as usize);
-                self.says("drop a scope", DropScope { name }.into());
+                let name = scope_name(self.actor_random.between(0, 1) as usize);
+                self.submit("drop a scope", DropScope { name }.into());
             }
             16..=21 => {
-                let count = self.chance.between(0, 3) as usize;
-                self.need_approvals(count);
+                let count = self.actor_random.between(0, 3) as usize;
+                self.set_required_approvals(count);
             }
             22..=25 => {
                 let id = "ann".to_owned();
-                self.says_as(OLD, Role::Admin, "object", RevokeToken { id }.into());
+                self.submit_as(OLD_ADMIN, Role::Admin, "object", RevokeToken { id }.into());
             }
             26..=33 => self.replace_admin(),
-            34..=49 => self.rotate(),
+            34..=49 => self.rotate_token(),
             _ => {}
         }
     }
 
     /// Changes the digest in another user's plan, and immediately approves it as the same user.
-    fn choose_another_file(&mut self, plan: &Plan) {
+    fn change_digest_and_approve(&mut self, plan: &Plan) {
         let Some(mut release) = plan.release.clone() else {
             return;
         };
@@ -80,7 +80,7 @@ impl World {
             }),
             revision: Some(plan.revision),
         };
-        self.says_as("bob", Role::Admin, "choose another file", edit.into());
+        self.submit_as("bob", Role::Admin, "choose another file", edit.into());
         let edited = Plan {
             revision: plan.revision + 1,
             release: Some(release),
@@ -93,23 +93,25 @@ impl World {
     ///
     /// Expired tokens are skipped. Rotation would make them valid again, and the model does not
     /// track how long ago their creator was valid.
-    fn rotate(&mut self) {
-        let id = [OLD, SCRIPT, SCRIPT, NEW, "ann"][self.chance.between(0, 4) as usize].to_owned();
+    fn rotate_token(&mut self) {
+        let id = [OLD_ADMIN, SCRIPT, SCRIPT, NEW_ADMIN, "ann"]
+            [self.actor_random.between(0, 4) as usize]
+            .to_owned();
         let state = &self.oracle.state;
         let token = state.tokens.get(&id);
         if token.is_some_and(|token| state.head.clock.wall_ms < token.expires_wall_ms) {
             let (hash, ttl_ms) = (Digest::of(&self.now.to_be_bytes()), TTL_MS);
             let rotate = RotateToken { id, hash, ttl_ms };
-            self.says_as(OLD, Role::Admin, "rotate a token", rotate.into());
+            self.submit_as(OLD_ADMIN, Role::Admin, "rotate a token", rotate.into());
         }
     }
 
-    fn bring_people_in(&mut self) {
+    fn create_users(&mut self) {
         for who in ["ann", "bob", "eve"] {
-            self.says("make an approver", token(who, Role::Approver));
+            self.submit("make an approver", token(who, Role::Approver));
         }
-        for who in ["operator", OLD, NEW] {
-            self.says("make an administrator", token(who, Role::Admin));
+        for who in ["operator", OLD_ADMIN, NEW_ADMIN] {
+            self.submit("make an administrator", token(who, Role::Admin));
         }
         let script = CreateToken {
             id: SCRIPT.to_owned(),
@@ -118,56 +120,59 @@ impl World {
             ttl_ms: TTL_MS,
             key: None,
         };
-        self.says("make a script's token", script.into());
+        self.submit("make a script's token", script.into());
         let friend = token(FRIEND, Role::Approver);
-        self.says_as(OLD, Role::Admin, "bring a friend in", friend);
-        self.keep_scopes();
+        self.submit_as(OLD_ADMIN, Role::Admin, "bring a friend in", friend);
+        self.put_scopes();
     }
 
     /// Defines one scope for each team's half of the nodes, with zero, one or several approvers.
-    fn keep_scopes(&mut self) {
+    fn put_scopes(&mut self) {
         let nodes: Vec<NodeName> = self.oracle.state.nodes.keys().cloned().collect();
         let halves: [&[NodeName]; 2] = nodes.split_at(nodes.len() / 2).into();
         for (number, nodes) in halves.into_iter().enumerate() {
-            let takes_part = |who: &&str| *who != "eve" && self.chance.percent(20);
+            let takes_part = |who: &&str| *who != "eve" && self.actor_random.percent(20);
             let approvers = SIGNERS.into_iter().filter(takes_part).map(str::to_owned);
             let scope = Scope {
                 name: scope_name(number),
                 nodes: nodes.iter().cloned().collect(),
                 approvers: approvers.collect(),
-                rollback: [None, Some(Automatic), Some(Manual)][self.chance.between(0, 2) as usize],
+                rollback: [None, Some(Automatic), Some(Manual)]
+                    [self.actor_random.between(0, 2) as usize],
             };
-            self.says("keep a scope", KeepScope { scope }.into());
+            self.submit("keep a scope", PutScope { scope }.into());
         }
     }
 
     /// Replaces the old administrator, then submits a command from her, as if a member that had not
     /// applied the replacement had authenticated it.
     fn replace_admin(&mut self) {
-        let text = keys::replacement(&self.oracle.state, OLD, NEW);
-        let signers = SIGNERS.into_iter().filter(|_| self.chance.percent(70));
+        let text = keys::replacement(&self.oracle.state, OLD_ADMIN, NEW_ADMIN);
+        let signers = SIGNERS
+            .into_iter()
+            .filter(|_| self.actor_random.percent(70));
         let replace = ReplaceAdmin {
-            old: OLD.to_owned(),
-            new: NEW.to_owned(),
+            old: OLD_ADMIN.to_owned(),
+            new: NEW_ADMIN.to_owned(),
             at_epoch: None,
             signatures: signers.map(|who| keys::signature(who, &text)).collect(),
         };
-        self.says("replace an administrator", replace.into());
+        self.submit("replace an administrator", replace.into());
         let hold = HoldRolls { ttl_ms: 1_000 };
-        self.says_as(OLD, Role::Admin, "object", hold.into());
+        self.submit_as(OLD_ADMIN, Role::Admin, "object", hold.into());
     }
 
-    pub fn ask_for_approvals(&mut self) {
-        self.says("make an approver", token(APPROVER, Role::Approver));
-        self.need_approvals(1);
+    pub fn enable_approvals(&mut self) {
+        self.submit("make an approver", token(APPROVER, Role::Approver));
+        self.set_required_approvals(1);
     }
 
-    pub fn need_approvals(&mut self, count: usize) {
+    pub fn set_required_approvals(&mut self, count: usize) {
         let settings = ChangeSettings {
             approvals: Some(count),
             ..ChangeSettings::default()
         };
-        self.says("ask for approvals", Command::ChangeSettings(settings));
+        self.submit("ask for approvals", Command::ChangeSettings(settings));
     }
 
     pub fn approve(&mut self, who: &str, plan: &Plan) {
@@ -187,7 +192,7 @@ impl World {
             revision: plan.revision,
             signature: keys::signature(who, &text),
         };
-        self.says_as(who, Role::Approver, "approve", approve.into());
+        self.submit_as(who, Role::Approver, "approve", approve.into());
     }
 }
 

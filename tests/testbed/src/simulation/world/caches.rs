@@ -26,13 +26,13 @@ pub struct Arrival {
 pub enum Barrier {
     Open,
     Waits,
-    Shut(String),
+    Rejected(String),
 }
 
 impl World {
     /// Reads one key on every member and caches it on a miss. Sometimes invalidates it afterwards.
     pub fn use_caches(&mut self) {
-        let key = format!("row {}", self.chance.between(1, 3));
+        let key = format!("row {}", self.actor_random.between(1, 3));
         // The cache epoch is the current second, so a value read now is up to date.
         let epoch = self.now / 1_000;
         for member in self.members.iter().filter(|member| member.is_awake()) {
@@ -41,18 +41,26 @@ impl World {
                 member.cache.set(key.clone(), Vec::new(), epoch);
                 continue;
             };
-            self.coverage.meets("a cached value is served");
-            let judged = i20::served(&self.oracle.orders, member.applied as u64, &key, of);
-            self.truth.judged("I20", member.id, judged);
+            self.coverage.record_situation("a cached value is served");
+            let result =
+                i20::check_served_value(&self.oracle.orders, member.applied as u64, &key, of);
+            self.truth.record_check("I20", member.id, result);
         }
-        if !self.chance.percent(40) {
+        if !self.actor_random.percent(40) {
             return;
         }
-        let keys = self.chance.percent(80).then_some(key).into_iter().collect();
-        self.says("invalidate", InvalidateCache { keys, epoch }.into());
-        let slow = self.chance.pick(&self.present()).copied();
-        if let Some(slow) = slow.filter(|_| self.faulty() && self.chance.percent(30)) {
-            self.member_mut(slow).lags_until_ms = self.now + self.chance.between(2, 14) * 1_000;
+        let keys = self
+            .actor_random
+            .percent(80)
+            .then_some(key)
+            .into_iter()
+            .collect();
+        self.submit("invalidate", InvalidateCache { keys, epoch }.into());
+        let slow = self.actor_random.pick(&self.member_ids()).copied();
+        if let Some(slow) = slow.filter(|_| self.in_fault_phase() && self.actor_random.percent(30))
+        {
+            self.member_mut(slow).lags_until_ms =
+                self.now + self.actor_random.between(2, 14) * 1_000;
         }
     }
 
@@ -65,7 +73,7 @@ impl World {
         }
     }
 
-    pub fn barrier(
+    pub fn evaluate_barrier(
         &mut self,
         leader: MemberId,
         (node, permit): (&NodeName, &Permit),
@@ -79,22 +87,23 @@ impl World {
             Ok(()) => Barrier::Open,
             Err(_) if self.now < arrival.at_ms + NEXT_SAMPLES_MS => Barrier::Waits,
             Err(refusal) => {
-                self.coverage.meets("the cache barrier refuses a permit");
-                Barrier::Shut(format!("{refusal:?}"))
+                self.coverage
+                    .record_situation("the cache barrier refuses a permit");
+                Barrier::Rejected(format!("{refusal:?}"))
             }
         }
     }
 
     /// Checks I20 for a permit that is about to be appended. Rollbacks are exempt from the barrier.
-    pub fn passed_barrier(
+    pub fn check_barrier_passed(
         &mut self,
         leader: MemberId,
         (node, permit): (&NodeName, &Permit),
         arrival: Arrival,
     ) {
         let member = self.member(leader);
-        let asks = &member.state.nodes[node];
-        let forward = asks.intent.as_ref().filter(|intent| {
+        let requester = &member.state.nodes[node];
+        let forward = requester.intent.as_ref().filter(|intent| {
             permit.kind == PermitKind::Restart
                 && matches!(intent.goal, Goal::Update { returns: false, .. })
         });
@@ -102,20 +111,21 @@ impl World {
         let (Some(intent), Some(lead)) = (forward, lead) else {
             return;
         };
-        let is_heard = |name: &NodeName| {
+        let is_reachable = |name: &NodeName| {
             let newest = lead.known.get(name).and_then(|known| known.newest.as_ref());
             newest.is_some_and(|(at_ms, _)| self.now - at_ms <= HEALTH_AGE_MAX.0)
         };
         let others = self.members.iter();
         let others = others.filter(|other| member.state.nodes.contains_key(&other.name));
-        let heard: Vec<(NodeName, u64)> = others
-            .filter(|other| other.name != *node && is_heard(&other.name))
+        let reachable: Vec<(NodeName, u64)> = others
+            .filter(|other| other.name != *node && is_reachable(&other.name))
             .map(|other| (other.name.clone(), other.applied as u64))
             .collect();
         let since = self.oracle.times.since.get(&(intent.plan, node.clone()));
         let waited_ms = since.map_or(0, |(since_ms, _)| self.now - since_ms);
-        let judged = i20::barrier(&self.oracle.orders, arrival.applied, waited_ms, &heard);
-        let id = asks.member;
-        self.truth.judged("I20", id, judged);
+        let result =
+            i20::check_barrier(&self.oracle.orders, arrival.applied, waited_ms, &reachable);
+        let id = requester.member;
+        self.truth.record_check("I20", id, result);
     }
 }

@@ -12,7 +12,7 @@ use super::member::Member;
 
 /// How long an old clock reading can affect a leader: the longest freeze with a sample waiting,
 /// plus the longest network delay, plus the maximum age of a usable sample.
-const LATELY_MS: u64 = 24_000 + 6_100 + HEALTH_AGE_MAX.0;
+const RECENT_MS: u64 = 24_000 + 6_100 + HEALTH_AGE_MAX.0;
 
 impl Member {
     pub fn set_clock(&mut self, now_ms: u64, offset_ms: i64) {
@@ -21,9 +21,9 @@ impl Member {
     }
 
     /// Returns the furthest that this member's clock was ahead recently.
-    fn was_ahead_by_ms(&self, now_ms: u64) -> i64 {
-        let lately = |(until_ms, _): &&(u64, i64)| now_ms - until_ms <= LATELY_MS;
-        let before = self.wall_jumps.iter().rev().take_while(lately);
+    fn max_recent_offset_ms(&self, now_ms: u64) -> i64 {
+        let is_recent = |(until_ms, _): &&(u64, i64)| now_ms - until_ms <= RECENT_MS;
+        let before = self.wall_jumps.iter().rev().take_while(is_recent);
         let before = before.map(|(_, offset_ms)| *offset_ms).max();
         before.map_or(self.wall_offset_ms, |before| {
             before.max(self.wall_offset_ms)
@@ -51,10 +51,10 @@ impl World {
 
     /// Updates the oracle's bound when a leader appends. No timestamp may exceed the time that a
     /// majority of the voters' clocks actually showed.
-    pub fn note_clocks(&mut self, leader: MemberId) {
+    pub fn update_wall_bound(&mut self, leader: MemberId) {
         let voters = &self.member(leader).state.head.membership.voters;
         let shows = |voter: &MemberId| {
-            let ahead_ms = self.member(*voter).was_ahead_by_ms(self.now);
+            let ahead_ms = self.member(*voter).max_recent_offset_ms(self.now);
             Member::true_wall_ms(self.now).saturating_add_signed(ahead_ms)
         };
         let mut shown: Vec<u64> = voters.iter().map(shows).collect();

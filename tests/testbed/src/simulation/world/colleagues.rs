@@ -17,19 +17,19 @@ use crate::simulation::invariants::{holds, overrides, previews};
 use crate::simulation::setting::Colleague;
 
 impl World {
-    pub fn colleagues_act(&mut self) {
-        let gap = self.chance.between(500, 4_000);
-        self.at_time(self.now + gap, Event::Colleagues);
-        if self.now >= self.setting.faults_end_ms {
-            return self.clear_the_way();
+    pub fn step_colleagues(&mut self) {
+        let gap = self.actor_random.between(500, 4_000);
+        self.schedule(self.now + gap, Event::Colleagues);
+        if self.now >= self.config.faults_end_ms {
+            return self.unblock_plans();
         }
-        for colleague in self.setting.colleagues.clone() {
+        for colleague in self.config.colleagues.clone() {
             match colleague {
                 Colleague::Holds => self.hold(),
-                Colleague::Overrides => self.override_a_gate(),
+                Colleague::Overrides => self.override_gate(),
                 Colleague::Previews => self.preview(),
-                Colleague::Snapshots => self.give_a_snapshot_up(),
-                Colleague::Approvers => self.approvers_act(),
+                Colleague::Snapshots => self.abort_snapshot(),
+                Colleague::Approvers => self.step_approvers(),
                 Colleague::Caches => self.use_caches(),
                 Colleague::Intruder => self.intrude(),
             }
@@ -41,11 +41,11 @@ impl World {
     ///
     /// The run cannot wait for tomorrow's window, and no approver acts any more. A hold may also
     /// never expire: after clocks were years ahead, the replicated wall time stands still.
-    fn clear_the_way(&mut self) {
+    fn unblock_plans(&mut self) {
         let state = &self.oracle.state;
-        let mut words: Vec<Command> = Vec::new();
-        if holds::standing(&self.oracle.orders, state.head.clock.wall_ms).is_some() {
-            words.push(
+        let mut commands: Vec<Command> = Vec::new();
+        if holds::active_owner(&self.oracle.orders, state.head.clock.wall_ms).is_some() {
+            commands.push(
                 ReleaseHold {
                     all: true,
                     of: None,
@@ -57,22 +57,25 @@ impl World {
             plan.strategy.window.is_some() && !plan.overridden.contains(&Gate::Window)
         };
         let waiting = state.live_plans().filter(waits);
-        words.extend(waiting.map(|plan| opened(plan.id, Gate::Window, false)));
+        commands.extend(waiting.map(|plan| override_command(plan.id, Gate::Window, false)));
         let scopes = state.scopes.keys().cloned();
-        words.extend(scopes.map(|name| DropScope { name }.into()));
-        for command in words {
-            self.says("clear the way", command);
+        commands.extend(scopes.map(|name| DropScope { name }.into()));
+        for command in commands {
+            self.submit("clear the way", command);
         }
     }
 
     fn hold(&mut self) {
-        let who = ["hanna", "hugo"][self.chance.between(0, 1) as usize];
-        let (ttl_ms, all) = (self.chance.between(2, 30) * 1_000, self.chance.percent(30));
-        match self.chance.between(0, 99) {
-            0..=9 => self.says_as(who, Role::Operator, "hold", HoldRolls { ttl_ms }.into()),
+        let who = ["hanna", "hugo"][self.actor_random.between(0, 1) as usize];
+        let (ttl_ms, all) = (
+            self.actor_random.between(2, 30) * 1_000,
+            self.actor_random.percent(30),
+        );
+        match self.actor_random.between(0, 99) {
+            0..=9 => self.submit_as(who, Role::Operator, "hold", HoldRolls { ttl_ms }.into()),
             drawn @ 10..=24 => {
                 let of = (drawn > 20 && !all).then(|| "hugo".to_owned());
-                self.says_as(
+                self.submit_as(
                     who,
                     Role::Operator,
                     "let go",
@@ -86,29 +89,31 @@ impl World {
 
     fn label(&mut self, who: &str) {
         let nodes: Vec<NodeName> = self.oracle.state.nodes.keys().cloned().collect();
-        let Some(node) = self.chance.pick(&nodes).cloned() else {
+        let Some(node) = self.actor_random.pick(&nodes).cloned() else {
             return;
         };
-        let [set, value, remove] = [(); 3].map(|()| self.chance.between(0, 3));
+        let [set, value, remove] = [(); 3].map(|()| self.actor_random.between(0, 3));
         let label = LabelNode {
             node,
             set: vec![format!("key-{set}={value}").parse().unwrap()],
             remove: vec![format!("key-{remove}").parse().unwrap()],
         };
-        self.says_as(who, Role::Operator, "label", label.into());
+        self.submit_as(who, Role::Operator, "label", label.into());
     }
 
-    fn override_a_gate(&mut self) {
+    fn override_gate(&mut self) {
         let open = self.oracle.state.plans.open();
         let open: Vec<PlanId> = open.map(|plan| plan.id).collect();
-        let gates: &[Gate] = match self.chance.between(0, 9) {
+        let gates: &[Gate] = match self.actor_random.between(0, 9) {
             0 => &Gate::ALL,
-            1..=3 => &overrides::MAY_OPEN,
+            1..=3 => &overrides::OVERRIDABLE,
             _ => return,
         };
-        if let (Some(plan), Some(gate)) = (self.chance.pick(&open), self.chance.pick(gates)) {
-            let withdrawn = self.chance.percent(30);
-            self.says("override", opened(*plan, *gate, withdrawn));
+        if let (Some(plan), Some(gate)) =
+            (self.actor_random.pick(&open), self.actor_random.pick(gates))
+        {
+            let withdrawn = self.actor_random.percent(30);
+            self.submit("override", override_command(*plan, *gate, withdrawn));
         }
     }
 
@@ -118,34 +123,37 @@ impl World {
         let state = &self.oracle.state;
         let waits = |plan: &&Plan| plan.status == Status::Pending;
         for plan in state.plans.open().filter(waits) {
-            let digest = basis(state, plan.asked_nodes.as_ref());
+            let digest = basis(state, plan.requested_nodes.as_ref());
             if let Some(digest) = digest.filter(|_| !self.previewed.contains_key(&plan.id)) {
                 self.previewed.insert(plan.id, (plan.revision, digest));
-                let seen = previews::picture(state, plan.id);
+                let seen = previews::capture_basis(state, plan.id);
                 self.oracle.orders.previews.insert(digest, seen);
             }
         }
-        if state.plans.open().count() == 1 && state.plans.len() == 1 && self.chance.percent(20) {
-            self.create("prepare the next plan", 1);
+        if state.plans.open().count() == 1
+            && state.plans.len() == 1
+            && self.actor_random.percent(20)
+        {
+            self.create_plan("prepare the next plan", 1);
         }
     }
 
     /// Sometimes aborts a state snapshot, including one whose write fence was only just raised.
-    fn give_a_snapshot_up(&mut self) {
+    fn abort_snapshot(&mut self) {
         let state = &self.oracle.state;
         let mut open = state.snapshots.open().next().map(|snapshot| snapshot.id);
-        if open.is_none() && self.chance.percent(15) {
+        if open.is_none() && self.actor_random.percent(15) {
             let next = SnapshotId(state.head.next_snapshot + 1);
             open = Some(next);
-            self.says("propose a snapshot", ProposeSnapshot::default().into());
+            self.submit("propose a snapshot", ProposeSnapshot::default().into());
         }
-        if let Some(snapshot) = open.filter(|_| self.chance.percent(40)) {
-            self.says("give a snapshot up", AbortSnapshot { snapshot }.into());
+        if let Some(snapshot) = open.filter(|_| self.actor_random.percent(40)) {
+            self.submit("give a snapshot up", AbortSnapshot { snapshot }.into());
         }
     }
 }
 
-fn opened(plan: PlanId, gate: Gate, withdrawn: bool) -> Command {
+fn override_command(plan: PlanId, gate: Gate, withdrawn: bool) -> Command {
     Command::OverrideGate(OverrideGate {
         plan,
         gate,

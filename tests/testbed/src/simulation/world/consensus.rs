@@ -10,8 +10,8 @@ use aegis_updates_core::state_machine::submission::{Submission, run_ms};
 use aegis_updates_core::state_machine::{image, records, snapshots};
 
 use super::World;
-use super::log::{Entry, Payload, Ticket};
-use super::member::Lead;
+use super::log::{Entry, Payload, ProposalId};
+use super::member::LeaderState;
 
 /// Members compare state digests at every multiple of this log index.
 const COMPARED_EVERY: usize = 32;
@@ -19,7 +19,7 @@ const COMPARED_EVERY: usize = 32;
 impl World {
     /// Runs one consensus step. A leader with a quorum commits and delivers entries. Otherwise an
     /// election starts after the timeout.
-    pub fn raft(&mut self) {
+    pub fn step_raft(&mut self) {
         self.step_down();
         // A restarted leader has lost its leadership and must win an election again.
         let leader = self
@@ -32,11 +32,11 @@ impl World {
         match leader.filter(|_| self.log.has_quorum(&reached)) {
             Some(leader) => {
                 self.log.acknowledged_ms = self.now;
-                self.oracle.times.gap_ms = self.truth.quorum(self.now);
+                self.oracle.times.gap_ms = self.truth.record_quorum(self.now);
                 let now = self.now;
                 if let Some(lead) = &mut self.member_mut(leader).lead {
                     lead.acknowledged_ms = now;
-                    lead.answered
+                    lead.last_response_ms
                         .extend(reached.iter().map(|member| (*member, now)));
                 }
                 for member in &reached {
@@ -44,8 +44,8 @@ impl World {
                 }
                 self.commit(leader, &reached);
             }
-            None if self.now - self.log.acknowledged_ms > self.setting.election_ms => {
-                self.elect_somebody()
+            None if self.now - self.log.acknowledged_ms > self.config.election_ms => {
+                self.elect_any()
             }
             None => {}
         }
@@ -55,7 +55,7 @@ impl World {
     /// including itself.
     pub fn reached_by(&self, from: MemberId) -> Vec<MemberId> {
         let linked = |to: MemberId| {
-            to == from || (self.links.passes(from, to) && self.links.passes(to, from))
+            to == from || (self.links.is_connected(from, to) && self.links.is_connected(to, from))
         };
         let awake = |member: &&super::member::Member| {
             member.is_awake() && self.log.members.contains(&member.id)
@@ -83,7 +83,7 @@ impl World {
         }
     }
 
-    fn elect_somebody(&mut self) {
+    fn elect_any(&mut self) {
         let mut candidates: Vec<_> = self.log.voters.iter().copied().collect();
         while !candidates.is_empty() {
             let at = self.random.between(0, candidates.len() as u64 - 1) as usize;
@@ -102,7 +102,7 @@ impl World {
         }
         let lost = self.log.elect(candidate, self.now, &mut self.random);
         let (now, term) = (self.now, self.log.term);
-        self.trace.say(
+        self.trace.record(
             now,
             format_args!(
                 "member {candidate} leads term {term}, {} proposals lost",
@@ -111,7 +111,7 @@ impl World {
         );
         self.coverage.leader_changes += 1;
         self.coverage.proposals_lost += lost.len() as u64;
-        self.member_mut(candidate).lead = Some(Lead::new(term, now));
+        self.member_mut(candidate).lead = Some(LeaderState::new(term, now));
         true
     }
 
@@ -121,7 +121,7 @@ impl World {
         for at in before..before + count {
             let (position, entry) = self.log.entry(at);
             let (position, entry) = (position, entry.clone());
-            self.oracle_sees(position, &entry);
+            self.notify_oracle(position, &entry);
         }
         for member in reached {
             let delivered = *member == leader || (!self.lags(*member) && self.random.percent(80));
@@ -138,9 +138,9 @@ impl World {
     }
 
     /// Returns when this voter last responded to this leader.
-    pub fn answered_ms(&self, leader: MemberId, voter: MemberId) -> u64 {
+    pub fn last_response_ms(&self, leader: MemberId, voter: MemberId) -> u64 {
         let lead = self.member(leader).lead.as_ref();
-        lead.and_then(|lead| lead.answered.get(&voter))
+        lead.and_then(|lead| lead.last_response_ms.get(&voter))
             .copied()
             .unwrap_or(0)
     }
@@ -152,9 +152,9 @@ impl World {
     /// Applies all outstanding committed entries to a member's state.
     fn deliver(&mut self, id: MemberId) {
         let length = self.log.len();
-        self.log.hold(id, length);
+        self.log.mark_stored(id, length);
         let now = self.now;
-        let at = self.at(id);
+        let at = self.index_of(id);
         let mut tick_ms = None;
         let mut found = Vec::new();
         while self.members[at].applied < length {
@@ -193,21 +193,22 @@ impl World {
                     let total_ms = now - tick.due_ms;
                     // The leader sees the commit only when it applies it, so apply lag counts too.
                     tick_ms = Some(now - entry.appended_ms);
-                    let told = tick.told_ms > 0 && total_ms - tick.told_ms <= TICK_INTERVAL.0;
-                    lead.untold_ms = if told { 0 } else { total_ms };
+                    let reported =
+                        tick.reported_ms > 0 && total_ms - tick.reported_ms <= TICK_INTERVAL.0;
+                    lead.unreported_ms = if reported { 0 } else { total_ms };
                     lead.tick_due_ms = lead.tick_due_ms.map(|due_ms| due_ms.max(now));
                 }
             }
             if member.applied.is_multiple_of(COMPARED_EVERY) {
                 let digest = image::digest(&member.state);
                 let index = member.applied;
-                self.oracle.compare(id, index, digest);
+                self.oracle.check_digest(id, index, digest);
             }
         }
         if let Some(took_ms) = tick_ms {
-            self.oracle.times.tick_took(took_ms, now);
+            self.oracle.times.record_tick(took_ms, now);
         }
-        self.wake_agent(id);
+        self.send_applied_state(id);
         self.back_up_database(id);
         for (snapshot, digest) in found {
             self.approve_snapshot(id, snapshot, digest);
@@ -222,9 +223,9 @@ impl World {
         actor: Principal,
         reason: Option<String>,
         command: Command,
-    ) -> Option<Ticket> {
+    ) -> Option<ProposalId> {
         let now = self.now;
-        let at = self.at(id);
+        let at = self.index_of(id);
         let term = self.members[at].lead.as_ref().map(|lead| lead.term)?;
         let opening = matches!(command, Command::OpenTerm(_));
         let member = &mut self.members[at];
@@ -235,7 +236,7 @@ impl World {
             return None;
         }
         member.tickets += 1;
-        let ticket = Ticket {
+        let ticket = ProposalId {
             member: id,
             number: member.tickets,
         };
@@ -257,7 +258,7 @@ impl World {
             self.coverage.proposals_lost += 1;
             return Some(ticket);
         }
-        self.note_clocks(id);
+        self.update_wall_bound(id);
         if !opening {
             self.members[at].appended = Some(self.members[at].moment(now));
         }

@@ -3,7 +3,7 @@
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::host_machine::{
-    DataEffect, DataOutcome, Failure, FailureKind, Gave, Protection,
+    DataEffect, DataOutcome, EffectOutput, Failure, FailureKind, Protection,
 };
 use aegis_updates_core::plans::progress::Step;
 
@@ -15,7 +15,7 @@ impl World {
         &mut self,
         id: MemberId,
         effect: &DataEffect,
-    ) -> Result<Gave, Failure> {
+    ) -> Result<EffectOutput, Failure> {
         let host = &mut self.member_mut(id).host;
         let mut outcome = DataOutcome::default();
         match effect {
@@ -32,16 +32,16 @@ impl World {
                 };
             }
             DataEffect::Compare | DataEffect::Replay if host.process.is_none() => {
-                return Err(Failure::new(FailureKind::Passing, "the database is down"));
+                return Err(Failure::new(FailureKind::Transient, "the database is down"));
             }
             DataEffect::Compare => host.data_checks.is_unverified = false,
             DataEffect::Replay => host.data_checks.holds_writes = false,
         }
-        Ok(Gave::Data(outcome))
+        Ok(EffectOutput::Data(outcome))
     }
 
     /// Called when a database is stopped, and when a node's readiness changes.
-    pub(super) fn judge_data(&mut self, id: MemberId, is_stop: bool) {
+    pub(super) fn check_data_invariant(&mut self, id: MemberId, is_stop: bool) {
         let member = self.member(id);
         let ledger = &member.agent.disk;
         let is_checked = ledger
@@ -51,7 +51,7 @@ impl World {
         let checks = &member.host.data_checks;
         let violation = match ledger
             .step()
-            .filter(|_| is_checked && ledger.alone.is_none())
+            .filter(|_| is_checked && ledger.recovery.is_none())
         {
             Some(Step::Restarting) if is_stop && !checks.holds_writes => {
                 Some("is stopped while no writes are stored")
@@ -63,7 +63,7 @@ impl World {
             }
             _ => None,
         };
-        self.truth.judged(
+        self.truth.record_check(
             "data",
             id,
             violation.map_or(Ok(()), |what| Err(what.to_owned())),

@@ -15,30 +15,35 @@ const BACKOFF_MAX_MS: u64 = 8_000;
 impl World {
     pub fn start_database(&mut self, id: MemberId) {
         let now = self.now;
-        let at = self.at(id);
-        let form = self.members[at].host.form;
-        let Some(process) = self.members[at].host.start(&self.setting.shelf, now) else {
+        let at = self.index_of(id);
+        let form = self.members[at].host.data_format;
+        let Some(process) = self.members[at].host.start(&self.config.catalog, now) else {
             return;
         };
         let (run, digest, dies) = (process.run, process.digest, process.dies_at_ms());
         let name = self.members[at].name.clone();
-        self.trace.say(
+        self.trace.record(
             now,
             format_args!("{name} starts {} as run {run}", digest.short()),
         );
-        self.truth.started(id, now, digest);
+        self.truth.record_start(id, now, digest);
         let host = &self.members[at].host;
-        let judged = i05::judge(digest, self.setting.old, &host.staged, &host.backups);
-        self.truth.judged("I5", id, judged);
-        self.started_in_turn(id, digest, form);
+        let result = i05::check_started_binary(
+            digest,
+            self.config.initial_binary,
+            &host.staged,
+            &host.backups,
+        );
+        self.truth.record_check("I5", id, result);
+        self.check_data_before_start(id, digest, form);
         if let Some(at) = dies {
-            self.at_time(at, Event::DatabaseEnds { member: id, run });
+            self.schedule(at, Event::DatabaseExits { member: id, run });
         }
     }
 
     /// Checks I21 on every start, whatever triggered it: a requested data copy or restore has
     /// already happened.
-    fn started_in_turn(&mut self, id: MemberId, digest: Digest, form_before: u8) {
+    fn check_data_before_start(&mut self, id: MemberId, digest: Digest, format_before: u8) {
         let member = self.member(id);
         let Some(work) = member.agent.disk.work.as_ref().filter(|work| work.acted) else {
             return;
@@ -47,33 +52,38 @@ impl World {
         let mut copies = host.copies.iter().map(|copy| copy.of);
         // After a failed rollback the release is still the last binary that served, but the data
         // belongs to another binary.
-        let mut is_kept = |back: Digest| {
+        let mut has_copy = |back: Digest| {
             if back == digest {
-                form_before == host.form || copies.any(|of| of != digest)
+                format_before == host.data_format || copies.any(|of| of != digest)
             } else {
                 copies.any(|of| of == back)
             }
         };
-        let judged = match &intent.goal {
-            goal if goal.wants().is_none_or(|wanted| wanted.digest != digest) => Ok(()),
+        let result = match &intent.goal {
+            goal if goal
+                .target_binary()
+                .is_none_or(|wanted| wanted.digest != digest) =>
+            {
+                Ok(())
+            }
             _ if intent.restore.is_some() => {
-                i21::can_read(self.setting.shelf[&digest].form, host.form)
+                i21::check_data_format(self.config.catalog[&digest].data_format, host.data_format)
             }
             Goal::Update {
                 back_up_data: true,
                 rollback_target,
                 ..
-            } if member.agent.disk.swapped && !is_kept(rollback_target.digest) => {
+            } if member.agent.disk.swapped && !has_copy(rollback_target.digest) => {
                 Err("the release is started on data of which there is no copy".to_owned())
             }
             _ => Ok(()),
         };
-        self.truth.judged("I21", id, judged);
+        self.truth.record_check("I21", id, result);
     }
 
-    pub fn database_ends(&mut self, id: MemberId, run: u64) {
+    pub fn handle_database_exit(&mut self, id: MemberId, run: u64) {
         let now = self.now;
-        let at = self.at(id);
+        let at = self.index_of(id);
         let host = &mut self.members[at].host;
         if host
             .process
@@ -82,19 +92,20 @@ impl World {
         {
             return;
         }
-        let lived = host.ends(now);
+        let lived = host.end_process(now);
         let name = self.members[at].name.clone();
-        self.trace.say(now, format_args!("{name} run {run} ends"));
+        self.trace
+            .record(now, format_args!("{name} run {run} ends"));
         let restarts = &mut self.members[at].crash_restarts;
         *restarts = if lived > 10_000 { 0 } else { *restarts + 1 };
         let wait = (BACKOFF_MS << (*restarts).min(5)).min(BACKOFF_MAX_MS);
-        self.at_time(now + wait, Event::KeepRunning { member: id });
+        self.schedule(now + wait, Event::SupervisorRestart { member: id });
     }
 
     /// Restarts a database that exited unexpectedly, as the supervisor does.
-    pub fn keep_running(&mut self, id: MemberId) {
+    pub fn supervise_database(&mut self, id: MemberId) {
         let member = self.member(id);
-        if member.has_power() && member.host.kept_running && member.host.process.is_none() {
+        if member.has_power() && member.host.supervised && member.host.process.is_none() {
             self.start_database(id);
         }
     }

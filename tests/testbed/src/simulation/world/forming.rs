@@ -14,7 +14,7 @@ use aegis_updates_core::state_machine::submission::Submission;
 use super::agent::Agent;
 use super::host::Host;
 use super::log::{Entry, Payload};
-use super::member::{Daemon, Lead, Member, WALL_START_MS};
+use super::member::{Daemon, LeaderState, Member, WALL_START_MS};
 use super::{Event, World};
 
 /// Far longer than forming the cluster takes.
@@ -31,8 +31,9 @@ impl World {
         self.log.voters.insert(first);
         self.log.members.insert(first);
         self.log.acknowledged_ms = self.now;
-        for number in 0..self.setting.hosts {
-            self.members.push(member(number, self.setting.old));
+        for number in 0..self.config.hosts {
+            self.members
+                .push(member(number, self.config.initial_binary));
         }
         // The initial membership precedes every command and is never lost.
         let mut payloads = vec![Payload::Blank, membership(1, 1)];
@@ -40,7 +41,7 @@ impl World {
             Principal::Member { member: first },
             Command::OpenTerm(OpenTerm { idle_ms: None }),
         ));
-        let founder = Command::FormCluster(self.founder());
+        let founder = Command::FormCluster(self.form_command());
         payloads.push(self.submission(
             Principal::Host {
                 member: first,
@@ -48,12 +49,9 @@ impl World {
             },
             founder,
         ));
-        for number in 1..self.setting.hosts {
-            payloads.extend(self.joins(number));
-            payloads.push(membership(
-                (number + 1).min(self.setting.voters),
-                number + 1,
-            ));
+        for number in 1..self.config.hosts {
+            payloads.extend(self.join_entries(number));
+            payloads.push(membership((number + 1).min(self.config.voters), number + 1));
         }
         for payload in payloads {
             let entry = Entry {
@@ -69,28 +67,28 @@ impl World {
     }
 
     fn start_everything(&mut self, first: MemberId) {
-        self.members[0].lead = Some(Lead::new(1, self.now));
-        for id in self.present() {
-            self.members[(id.0 - 1) as usize].agent.life = 1;
+        self.members[0].lead = Some(LeaderState::new(1, self.now));
+        for id in self.member_ids() {
+            self.members[(id.0 - 1) as usize].agent.incarnation = 1;
             self.start_database(id);
             self.take_lock(id);
             let offset = self.random.between(1, 300);
-            self.at_time(self.now + offset, Event::Lap(id));
+            self.schedule(self.now + offset, Event::DaemonStep(id));
             let offset = self.random.between(1, 1_000);
-            self.at_time(self.now + offset, Event::Sample(id));
+            self.schedule(self.now + offset, Event::Sample(id));
         }
-        self.members[0].lead = Some(Lead::new(1, self.now));
+        self.members[0].lead = Some(LeaderState::new(1, self.now));
         let _ = first;
-        self.at_time(self.now, Event::Raft);
-        self.at_time(self.now + 3_000, Event::Operator);
-        if !self.setting.colleagues.is_empty() || self.setting.strategy.window.is_some() {
-            self.at_time(self.now + 2_000, Event::Colleagues);
+        self.schedule(self.now, Event::Raft);
+        self.schedule(self.now + 3_000, Event::Operator);
+        if !self.config.colleagues.is_empty() || self.config.strategy.window.is_some() {
+            self.schedule(self.now + 2_000, Event::Colleagues);
         }
-        let end = self.setting.faults_end_ms;
-        self.at_time(end, Event::FaultsEnd);
+        let end = self.config.faults_end_ms;
+        self.schedule(end, Event::FaultsEnd);
         let start = self.random.between(3_000, 15_000);
-        if self.setting.fault_rate > 0 {
-            self.at_time(self.now + start, Event::Fault);
+        if self.config.fault_rate > 0 {
+            self.schedule(self.now + start, Event::Fault);
         }
     }
 
@@ -106,7 +104,7 @@ impl World {
         }))
     }
 
-    fn founder(&self) -> FormCluster {
+    fn form_command(&self) -> FormCluster {
         FormCluster {
             cluster: "simulated".to_owned(),
             node: name(0),
@@ -118,23 +116,23 @@ impl World {
             key: None,
             watched: false,
             settings: Settings {
-                quorum_loss_grace_ms: self.setting.grace_ms,
+                quorum_loss_grace_ms: self.config.grace_ms,
                 url_allow: vec!["http://origin/".to_owned()],
                 ..Settings::default()
             },
             token: None,
             version: self
-                .setting
+                .config
                 .checks_data
                 .then_some(aegis_updates_core::base::version::Cluster::SECOND),
         }
     }
 
     /// Returns the entries that create a join token for a host and join it.
-    fn joins(&self, number: usize) -> [Payload; 2] {
+    fn join_entries(&self, number: usize) -> [Payload; 2] {
         let secret = Digest::of(format!("join {number}").as_bytes());
         let node = name(number);
-        let made = Command::CreateToken(CreateToken {
+        let create_token = Command::CreateToken(CreateToken {
             id: format!("for-{node}"),
             hash: secret,
             grants: Permission::Join,
@@ -159,11 +157,14 @@ impl World {
         let member = Principal::Member {
             member: MemberId(1),
         };
-        [self.submission(admin, made), self.submission(member, joins)]
+        [
+            self.submission(admin, create_token),
+            self.submission(member, joins),
+        ]
     }
 
     fn zone(&self, number: usize) -> Option<String> {
-        self.setting.zones.then(|| format!("zone-{}", number % 2))
+        self.config.zones.then(|| format!("zone-{}", number % 2))
     }
 }
 

@@ -11,24 +11,24 @@ use aegis_updates_core::state_machine::commands::{Command, FailNode};
 
 use super::World;
 use crate::simulation::invariants::hearsay;
-use crate::simulation::invariants::losses::Word;
+use crate::simulation::invariants::losses::HealthReport;
 
 /// Interval between a database's heartbeats to its peers.
 const HEARTBEAT_MS: u64 = 500;
 
 impl World {
     /// Returns what this leader has received about the health of each database.
-    pub fn words(&self, id: MemberId) -> Vec<Word> {
+    pub fn health_evidence(&self, id: MemberId) -> Vec<HealthReport> {
         let member = self.member(id);
         let heard = member.lead.iter().flat_map(|lead| {
             let names = member.state.nodes.keys();
-            names.map(|name| lead.word(name, self.now))
+            names.map(|name| lead.evidence(name, self.now))
         });
         heard.collect()
     }
 
     /// Checks that the leader has evidence when it fails a node for being unhealthy.
-    pub fn ill_is_ill(&mut self, id: MemberId, command: &Command) {
+    pub fn check_unhealthy_evidence(&mut self, id: MemberId, command: &Command) {
         let Command::FailNode(FailNode {
             node,
             class: Class::HealthGateFailed,
@@ -40,26 +40,29 @@ impl World {
         };
         let lead = self.member(id).lead.as_ref();
         if let (true, Some(lead)) = (detail.starts_with("unhealthy for"), lead)
-            && let Err(detail) = hearsay::fell_ill(&lead.word(node, self.now))
+            && let Err(detail) = hearsay::check_reported_unhealthy(&lead.evidence(node, self.now))
         {
-            self.oracle.broken("hearsay", format!("{node}: {detail}"));
+            self.oracle
+                .record_violation("hearsay", format!("{node}: {detail}"));
         }
     }
 
     /// Returns when each reachable, healthy peer last saw this host's database.
-    pub fn peers_of(&self, id: MemberId) -> BTreeMap<String, Option<u64>> {
-        let heard = self.truth.stopped_and_heard_ms(id).1 / HEARTBEAT_MS * HEARTBEAT_MS;
+    pub fn peer_reports(&self, id: MemberId) -> BTreeMap<String, Option<u64>> {
+        let heard = self.truth.stopped_and_seen_ms(id).1 / HEARTBEAT_MS * HEARTBEAT_MS;
         self.members
             .iter()
             .filter(|other| other.id != id && !other.removed && other.has_power())
-            .filter(|other| self.links.passes(other.id, id) && self.links.passes(id, other.id))
+            .filter(|other| {
+                self.links.is_connected(other.id, id) && self.links.is_connected(id, other.id)
+            })
             .filter(|other| other.host.is_healthy(self.now))
             .map(|other| (other.name.to_string(), Some(heard)))
             .collect()
     }
 
     /// Returns whether the host's current work relies on its peers' reports as proof of rejoining.
-    pub fn takes_peers_word(&self, id: MemberId) -> bool {
+    pub fn relies_on_peers(&self, id: MemberId) -> bool {
         let machine = self.member(id).agent.machine.as_ref();
         let work = machine.and_then(|machine| machine.ledger.work.as_ref());
         work.is_some_and(|work| work.rejoin == Some(Rejoin::Peers))
@@ -67,9 +70,9 @@ impl World {
 
     /// Called when a host accepts its peers' reports. Checks that they saw its database after it
     /// was stopped.
-    pub fn was_seen_again(&mut self, id: MemberId) {
-        let (stopped_ms, heard_ms) = self.truth.stopped_and_heard_ms(id);
-        let judged = hearsay::seen_again(stopped_ms, heard_ms);
-        self.truth.judged("hearsay", id, judged);
+    pub fn check_rejoin_evidence(&mut self, id: MemberId) {
+        let (stopped_ms, heard_ms) = self.truth.stopped_and_seen_ms(id);
+        let result = hearsay::check_seen_after_restart(stopped_ms, heard_ms);
+        self.truth.record_check("hearsay", id, result);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::host_machine::{DataCopy, With};
+use aegis_updates_core::host_machine::{DataCopy, LaunchConfig};
 use aegis_updates_core::plans::spec::Binary;
 
 /// How a release behaves once started.
@@ -37,20 +37,23 @@ const CRASH_MS: u64 = 100;
 pub struct Release {
     pub binary: Binary,
     /// The data format that the release writes. It can also read older formats.
-    pub form: u8,
-    pub usual: Behaviour,
+    pub data_format: u8,
+    pub default_behaviour: Behaviour,
     /// Exceptions to the default behaviour, by host index.
-    pub on: BTreeMap<usize, Behaviour>,
+    pub overrides: BTreeMap<usize, Behaviour>,
 }
 
 impl Release {
     pub fn behaviour(&self, host: usize) -> Behaviour {
-        self.on.get(&host).copied().unwrap_or(self.usual)
+        self.overrides
+            .get(&host)
+            .copied()
+            .unwrap_or(self.default_behaviour)
     }
 }
 
 /// Every release that exists in this world, by digest.
-pub type Shelf = BTreeMap<Digest, Release>;
+pub type Catalog = BTreeMap<Digest, Release>;
 
 #[derive(Debug, Clone)]
 pub struct Process {
@@ -62,13 +65,13 @@ pub struct Process {
     pub started_ms: u64,
     pub stopping: bool,
     /// An injected host fault makes the process unhealthy until then, regardless of the release.
-    pub sick_until_ms: u64,
+    pub unhealthy_until_ms: u64,
 }
 
 impl Process {
     pub fn is_healthy(&self, now_ms: u64) -> bool {
         let age = now_ms.saturating_sub(self.started_ms);
-        if now_ms < self.sick_until_ms || self.stopping || age < WARM_UP_MS {
+        if now_ms < self.unhealthy_until_ms || self.stopping || age < WARM_UP_MS {
             return false;
         }
         match self.behaviour {
@@ -80,7 +83,7 @@ impl Process {
     }
 
     /// Returns whether the process stays running and healthy unless a fault occurs.
-    pub const fn stays(&self) -> bool {
+    pub const fn is_stable(&self) -> bool {
         matches!(
             self.behaviour,
             Behaviour::Good | Behaviour::WrongVersion | Behaviour::Slow { .. }
@@ -93,7 +96,7 @@ impl Process {
 
     /// How long peers take to see this process. For every fourth start, that is after it begins to
     /// serve.
-    const fn shy_ms(&self) -> u64 {
+    const fn peer_delay_ms(&self) -> u64 {
         if self.run % 4 == 3 { 3_000 } else { 0 }
     }
 
@@ -105,7 +108,7 @@ impl Process {
         }
     }
 
-    pub fn says_version(&self) -> String {
+    pub fn reported_version(&self) -> String {
         match self.behaviour {
             Behaviour::WrongVersion => "0.0.1".to_owned(),
             _ => self.version.clone(),
@@ -115,10 +118,10 @@ impl Process {
 
 /// A copy of the data directory, as the binary `of` left it.
 #[derive(Debug, Clone)]
-pub struct Copied {
+pub struct DataDirCopy {
     plan: PlanId,
     pub of: Digest,
-    form: u8,
+    data_format: u8,
     writes: u64,
 }
 
@@ -130,16 +133,16 @@ pub struct Host {
     /// The installed file cannot be started.
     pub locked: bool,
     /// The file prepared next to the install path, ready to be swapped in.
-    pub aside: Option<Digest>,
+    pub prepared: Option<Digest>,
     pub staged: BTreeSet<Digest>,
     /// Releases whose download did not match its digest.
-    pub broken: BTreeSet<Digest>,
+    pub corrupt_downloads: BTreeSet<Digest>,
     pub backups: BTreeSet<Digest>,
     /// The format of the data.
-    pub form: u8,
+    pub data_format: u8,
     /// Number of acknowledged writes in the data.
     pub writes: u64,
-    pub copies: Vec<Copied>,
+    pub copies: Vec<DataDirCopy>,
     pub data_checks: DataChecks,
     pub process: Option<Process>,
     /// What `/ready` reports to load balancers.
@@ -147,7 +150,7 @@ pub struct Host {
     /// The adapter has told the database to drain.
     pub drained: bool,
     /// The supervisor restarts the database if it exits.
-    pub kept_running: bool,
+    pub supervised: bool,
     pub runs: u64,
     /// The time and binary of each unexpected exit.
     pub crashes: Vec<(u64, Digest)>,
@@ -166,25 +169,25 @@ impl Host {
             number,
             installed: Some(first),
             locked: false,
-            aside: None,
+            prepared: None,
             staged: BTreeSet::new(),
-            broken: BTreeSet::new(),
+            corrupt_downloads: BTreeSet::new(),
             backups: BTreeSet::new(),
-            form: 0,
+            data_format: 0,
             writes: 0,
             copies: Vec::new(),
             data_checks: Default::default(),
             process: None,
             ready: true,
             drained: false,
-            kept_running: true,
+            supervised: true,
             runs: 0,
             crashes: Vec::new(),
         }
     }
 
     /// Ends the process and returns how long it ran.
-    pub fn ends(&mut self, now_ms: u64) -> u64 {
+    pub fn end_process(&mut self, now_ms: u64) -> u64 {
         let Some(process) = self.process.take() else {
             return 0;
         };
@@ -197,8 +200,8 @@ impl Host {
     /// Returns whether the binary crashed twice within a minute. Plans treat it as unhealthy, even
     /// while it serves, until it has run for a minute. The window has some slack because the daemon
     /// detects a crash slightly later.
-    pub fn is_restless(&self, now_ms: u64) -> bool {
-        const LATELY_MS: u64 = 62_000;
+    pub fn is_crash_looping(&self, now_ms: u64) -> bool {
+        const CRASH_LOOP_WINDOW_MS: u64 = 62_000;
         let Some(process) = &self.process else {
             return false;
         };
@@ -206,7 +209,7 @@ impl Host {
         let mut own = own.filter(|(_, digest)| *digest == process.digest);
         match (own.next(), own.next()) {
             (Some((last, _)), Some((before, _))) => {
-                last - before <= LATELY_MS && now_ms - last < LATELY_MS
+                last - before <= CRASH_LOOP_WINDOW_MS && now_ms - last < CRASH_LOOP_WINDOW_MS
             }
             _ => false,
         }
@@ -214,19 +217,19 @@ impl Host {
 
     /// Starts the installed binary. Returns `None` if it is missing or locked, or a process is
     /// already running.
-    pub fn start(&mut self, shelf: &Shelf, now_ms: u64) -> Option<&Process> {
+    pub fn start(&mut self, catalog: &Catalog, now_ms: u64) -> Option<&Process> {
         if self.process.is_some() || self.locked {
             return None;
         }
-        let release = shelf.get(&self.installed?)?;
+        let release = catalog.get(&self.installed?)?;
         self.runs += 1;
-        self.kept_running = true;
-        let behaviour = if release.form < self.form {
+        self.supervised = true;
+        let behaviour = if release.data_format < self.data_format {
             Behaviour::CrashesAtStart
         } else {
             release.behaviour(self.number)
         };
-        self.form = self.form.max(release.form);
+        self.data_format = self.data_format.max(release.data_format);
         let process = Process {
             run: self.runs,
             digest: release.binary.digest,
@@ -234,38 +237,43 @@ impl Host {
             behaviour,
             started_ms: now_ms,
             stopping: false,
-            sick_until_ms: 0,
+            unhealthy_until_ms: 0,
         };
         Some(self.process.insert(process))
     }
 
     /// Copies or restores the data before a planned start. Returns the number of writes lost.
-    pub fn ready_data(&mut self, digest: Digest, with: With, copy: Option<&DataCopy>) -> u64 {
+    pub fn prepare_data(
+        &mut self,
+        digest: Digest,
+        with: LaunchConfig,
+        copy: Option<&DataCopy>,
+    ) -> u64 {
         if self.process.is_some() {
             return 0;
         }
         match copy {
             Some(&DataCopy { of, plan, .. }) => {
-                let is_known = |kept: &Copied| kept.plan == plan && kept.of == of;
+                let is_known = |saved: &DataDirCopy| saved.plan == plan && saved.of == of;
                 if !self.copies.iter().any(is_known) {
-                    self.copies.retain(|kept| kept.of != of);
+                    self.copies.retain(|saved| saved.of != of);
                     let surplus = self.copies.len().saturating_sub(1);
                     self.copies.drain(..surplus);
-                    let (form, writes) = (self.form, self.writes);
-                    self.copies.push(Copied {
+                    let (data_format, writes) = (self.data_format, self.writes);
+                    self.copies.push(DataDirCopy {
                         plan,
                         of,
-                        form,
+                        data_format,
                         writes,
                     });
                 }
             }
-            None if matches!(with, With::Before { .. }) => {
-                if let Some(at) = self.copies.iter().position(|kept| kept.of == digest) {
-                    let kept = self.copies.remove(at);
-                    self.form = kept.form;
-                    let had = std::mem::replace(&mut self.writes, kept.writes);
-                    return had.saturating_sub(kept.writes);
+            None if matches!(with, LaunchConfig::Before { .. }) => {
+                if let Some(at) = self.copies.iter().position(|saved| saved.of == digest) {
+                    let saved = self.copies.remove(at);
+                    self.data_format = saved.data_format;
+                    let had = std::mem::replace(&mut self.writes, saved.writes);
+                    return had.saturating_sub(saved.writes);
                 }
             }
             None => {}
@@ -280,9 +288,9 @@ impl Host {
     }
 
     /// Returns whether the database is healthy and visible to its peers.
-    pub fn is_heard(&self, now_ms: u64) -> bool {
+    pub fn is_seen_by_peers(&self, now_ms: u64) -> bool {
         let heard = |process: &Process| {
-            process.is_healthy(now_ms) && now_ms >= process.started_ms + process.shy_ms()
+            process.is_healthy(now_ms) && now_ms >= process.started_ms + process.peer_delay_ms()
         };
         self.process.as_ref().is_some_and(heard)
     }

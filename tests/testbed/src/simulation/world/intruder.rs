@@ -11,34 +11,34 @@ use crate::simulation::invariants::i23;
 use crate::simulation::invariants::i23::SECRET;
 
 /// The intruder picks from this many of the newest log entries.
-const READ: usize = 12;
+const RECENT_ENTRIES: usize = 12;
 
 impl World {
     pub fn intrude(&mut self) {
-        if self.chance.percent(85) {
-            self.repeat_anothers_word()
+        if self.actor_random.percent(85) {
+            self.replay_as_wrong_actor()
         } else {
-            self.show_a_secret()
+            self.submit_url_with_secret()
         }
     }
 
     /// Replays a recent leader or host command as an administrator, or as a member that may not
     /// send it.
-    fn repeat_anothers_word(&mut self) {
+    fn replay_as_wrong_actor(&mut self) {
         let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) else {
             return;
         };
-        let newest = self.log.len().saturating_sub(READ)..self.log.len();
+        let newest = self.log.len().saturating_sub(RECENT_ENTRIES)..self.log.len();
         let (_, entry) = self.log.entry(
-            self.chance
+            self.actor_random
                 .between(newest.start as u64, newest.end as u64 - 1) as usize,
         );
-        let Payload::Submission(said) = &entry.payload else {
+        let Payload::Submission(submission) = &entry.payload else {
             return;
         };
-        let owner = match i23::owner(&said.command) {
-            Some(i23::Owner::Leader) => &self.member(leader).name,
-            Some(i23::Owner::Host(node)) => node,
+        let owner = match i23::allowed_proposer(&submission.command) {
+            Some(i23::AllowedProposer::Leader) => &self.member(leader).name,
+            Some(i23::AllowedProposer::Host(node)) => node,
             None => return,
         };
         let others = self.members.iter().filter(|member| member.name != *owner);
@@ -49,19 +49,19 @@ impl World {
             id: "mallory".to_owned(),
             role: Role::Admin,
         });
-        let command = said.command.clone();
-        if let Some(actor) = self.chance.pick(&actors).cloned() {
+        let command = submission.command.clone();
+        if let Some(actor) = self.actor_random.pick(&actors).cloned() {
             self.append(leader, actor, None, command);
         }
     }
 
-    fn show_a_secret(&mut self) {
-        let url = if self.chance.percent(50) {
+    fn submit_url_with_secret(&mut self) {
+        let url = if self.actor_random.percent(50) {
             format!("http://me:{SECRET}@origin/{{version}}")
         } else {
             format!("http://elsewhere/{{version}}?signature={SECRET}")
         };
-        let command = if self.chance.percent(50) {
+        let command = if self.actor_random.percent(50) {
             Command::ChangeSettings(ChangeSettings {
                 release_source: Some(url),
                 ..ChangeSettings::default()
@@ -70,14 +70,14 @@ impl World {
             Command::CreatePlan(Spec {
                 release: Some(Release {
                     url,
-                    ..self.setting.asked[0].clone()
+                    ..self.config.releases[0].clone()
                 }),
                 drain_ms: None,
                 nodes: None,
-                strategy: self.setting.strategy.clone(),
+                strategy: self.config.strategy.clone(),
                 data: Default::default(),
             })
         };
-        self.says("show a secret", command);
+        self.submit("show a secret", command);
     }
 }

@@ -12,11 +12,11 @@ use aegis_updates_core::decision::permit;
 use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::view::{ClusterView, Voter};
 use aegis_updates_core::state_machine::commands::{
-    Change, CloseMembership, Command, FailHandoff, OpenTerm, Purpose, Tick,
+    Change, CloseMembership, Command, OpenTerm, Purpose, RecordHandoffFailure, Tick,
 };
 
 use super::log::{Entry, Payload};
-use super::member::{Moment, Ticking};
+use super::member::{Moment, PendingTick};
 use super::{Event, World};
 use crate::simulation::invariants::{i11, losses, voters};
 
@@ -27,9 +27,9 @@ const HANDOFF_TIMEOUT_MS: u64 = 2_000;
 
 impl World {
     /// Runs one iteration of the loop, if this member believes that it is the leader.
-    pub fn lap_leader(&mut self, id: MemberId) {
+    pub fn step_leader(&mut self, id: MemberId) {
         let now = self.now;
-        let at = self.at(id);
+        let at = self.index_of(id);
         let member = &mut self.members[at];
         let Some(lead) = member.lead.as_mut() else {
             return;
@@ -43,18 +43,18 @@ impl World {
         if !head.term.opened {
             if lead.in_flight.is_empty() {
                 let elections = member.elected_before.into_iter().chain(member.elected);
-                let signs = member.appended.into_iter().chain(elections);
-                let signs: Vec<_> = signs.chain([member.moment(now)]).collect();
-                let gaps = signs.windows(2).map(|pair| idle_ms(pair[0], pair[1]));
+                let moments = member.appended.into_iter().chain(elections);
+                let moments: Vec<_> = moments.chain([member.moment(now)]).collect();
+                let gaps = moments.windows(2).map(|pair| idle_ms(pair[0], pair[1]));
                 let idle_ms = member.appended.and(gaps.max());
-                self.decided(id, Command::OpenTerm(OpenTerm { idle_ms }));
+                self.propose(id, Command::OpenTerm(OpenTerm { idle_ms }));
             }
             return;
         }
-        self.probe_silent(id);
+        self.probe_unreachable(id);
         self.tick(id);
         self.change_membership(id);
-        if self.hand_over(id) {
+        if self.poll_handoff(id) {
             return;
         }
         let in_flight = self.members[at]
@@ -67,27 +67,27 @@ impl World {
         let view = self.view(id);
         let decision = decide(&self.members[at].state, &view);
         let are_several = self.members[at].state.live_plans().count() > 1;
-        self.coverage.plans_beside += u64::from(are_several);
-        let judged = i11::waits_for_a_slot(&self.members[at].state, &view, &decision.waits);
-        if let Err(detail) = judged {
-            self.oracle.broken("I11", detail);
+        self.coverage.concurrent_plan_steps += u64::from(are_several);
+        let result = i11::check_slot_waits(&self.members[at].state, &view, &decision.waits);
+        if let Err(detail) = result {
+            self.oracle.record_violation("I11", detail);
         }
-        let words = self.words(id);
+        let evidence = self.health_evidence(id);
         let decided = decision.proposal.as_ref();
-        if let Err(detail) = losses::decided(&self.members[at].state, &words, decided) {
-            self.oracle.broken("losses", detail);
+        if let Err(detail) = losses::check_decision(&self.members[at].state, &evidence, decided) {
+            self.oracle.record_violation("losses", detail);
         }
         let gates = decision.waits.iter().map(|wait| wait.code.as_str());
-        self.coverage.waits_at(gates, are_several);
+        self.coverage.record_blocked_gates(gates, are_several);
         self.waits = decision.waits;
         if let Some(command) = decision.proposal {
             if let Command::Grant(grant) = &command
                 && grant.purpose == Purpose::Update
             {
-                self.voters_stay(id, &grant.node);
+                self.check_remaining_voters(id, &grant.node);
             }
-            self.ill_is_ill(id, &command);
-            self.decided(id, command);
+            self.check_unhealthy_evidence(id, &command);
+            self.propose(id, command);
         }
         if let Some(target) = decision.handoff {
             self.start_handoff(id, target);
@@ -97,7 +97,7 @@ impl World {
     /// Checks I3 for a grant (the decision to disrupt a node). The voters that recently responded
     /// to this leader must form a majority without the candidate and the nodes already being
     /// updated.
-    fn voters_stay(&mut self, id: MemberId, candidate: &NodeName) {
+    fn check_remaining_voters(&mut self, id: MemberId, candidate: &NodeName) {
         let state = &self.member(id).state;
         // A hard fork stops all databases together, while the daemons keep running.
         if state.live_plans().any(|plan| plan.strategy.hard_fork) {
@@ -107,22 +107,27 @@ impl World {
             let node = state.node_of_member(**voter);
             node.is_none_or(|node| node.name != *candidate && node.slot.is_none())
         };
-        let lately = |voter: &&MemberId| {
-            **voter == id || self.now - self.answered_ms(id, **voter) <= QUORUM_ACK_AGE_MAX.0 + 200
+        let responded_recently = |voter: &&MemberId| {
+            **voter == id
+                || self.now - self.last_response_ms(id, **voter) <= QUORUM_ACK_AGE_MAX.0 + 200
         };
         let configured = &state.head.membership.voters;
-        let answering = configured.iter().filter(free).filter(lately).count();
-        if let Err(detail) = voters::stay(answering, configured.len()) {
-            self.oracle.broken("I3", detail);
+        let answering = configured
+            .iter()
+            .filter(free)
+            .filter(responded_recently)
+            .count();
+        if let Err(detail) = voters::check(answering, configured.len()) {
+            self.oracle.record_violation("I3", detail);
         }
     }
 
     /// Proposes one of the leader's own decisions. In the fault phase, the append is sometimes
     /// delayed.
-    fn decided(&mut self, id: MemberId, command: Command) {
-        let late = self.faulty() && self.random.percent(4);
+    fn propose(&mut self, id: MemberId, command: Command) {
+        let late = self.in_fault_phase() && self.random.percent(4);
         let now = self.now;
-        let at = self.at(id);
+        let at = self.index_of(id);
         let Some(lead) = self.members[at].lead.as_mut() else {
             return;
         };
@@ -131,7 +136,7 @@ impl World {
             self.coverage.decisions_late += 1;
             // A delayed decision is not in flight, so the next step may make it again.
             let delay = self.random.between(300, 4_000);
-            self.at_time(
+            self.schedule(
                 now + delay,
                 Event::Append {
                     member: id,
@@ -172,22 +177,23 @@ impl World {
             .state
             .nodes
             .keys()
-            .map(|name| (name.clone(), lead.host(name, self.now)))
+            .map(|name| (name.clone(), lead.host_view(name, self.now)))
             .collect();
         let deposed = lead.term != self.log.term;
         let voter = |voter: &MemberId| {
             let near = self.log.len() - self.member(*voter).applied.min(self.log.len()) <= 128;
-            let lately = self.now - self.answered_ms(id, *voter) <= QUORUM_ACK_AGE_MAX.0;
+            let responded_recently =
+                self.now - self.last_response_ms(id, *voter) <= QUORUM_ACK_AGE_MAX.0;
             (
                 *voter,
                 Voter {
-                    caught_up: *voter == id || (near && !deposed && lately),
+                    caught_up: *voter == id || (near && !deposed && responded_recently),
                 },
             )
         };
         ClusterView {
             me: Some(id),
-            leads: head.term.number == lead.term && head.term.opened,
+            is_leader: head.term.number == lead.term && head.term.opened,
             term: lead.term,
             quorum_ack_age: Some(Millis(self.now - lead.acknowledged_ms)),
             membership_changing: head.membership.is_changing(),
@@ -197,23 +203,23 @@ impl World {
     }
 
     /// Runs the safety checks for a permit request against this leader's current view.
-    pub fn judge_permit(
+    pub fn evaluate_permit(
         &mut self,
         id: MemberId,
         node: &NodeName,
-        asked: &Permit,
+        requested: &Permit,
     ) -> Result<(), String> {
         let view = self.view(id);
-        let judged = permit::may(&self.member(id).state, &view, node, asked);
-        if judged.is_ok() {
+        let result = permit::check_permit(&self.member(id).state, &view, node, requested);
+        if result.is_ok() {
             let age = view.quorum_ack_age.map_or(u64::MAX, |age| age.0);
-            self.oracle.permit_appended(age);
+            self.oracle.check_permit_quorum(age);
         }
-        judged.map_err(|refusal| format!("{refusal:?}"))
+        result.map_err(|refusal| format!("{refusal:?}"))
     }
 
     /// Probes the databases of hosts that have stopped sending health samples.
-    fn probe_silent(&mut self, id: MemberId) {
+    fn probe_unreachable(&mut self, id: MemberId) {
         let now = self.now;
         let names: Vec<(NodeName, MemberId)> = self
             .member(id)
@@ -223,18 +229,18 @@ impl World {
             .map(|node| (node.name.clone(), node.member))
             .collect();
         for (name, host) in names {
-            let reachable = self.links.passes(id, host) && self.links.passes(host, id);
+            let reachable = self.links.is_connected(id, host) && self.links.is_connected(host, id);
             let serves = reachable && self.member(host).host.is_healthy(now);
             let Some(lead) = self.member_mut(id).lead.as_mut() else {
                 return;
             };
             let known = lead.known.entry(name).or_default();
-            let silent = known
+            let is_unreachable = known
                 .newest
                 .as_ref()
                 .is_none_or(|(at, _)| now - at > HEALTH_AGE_MAX.0);
             let due = known.probed.is_none_or(|(at, _)| now - at > 1_000);
-            if silent && due && now - lead.since_ms > HEALTH_AGE_MAX.0 {
+            if is_unreachable && due && now - lead.since_ms > HEALTH_AGE_MAX.0 {
                 known.probed = Some((now, serves));
                 if serves {
                     (known.healthy_ms, known.served_ms) = (Some(now), Some(now));
@@ -250,12 +256,12 @@ impl World {
     /// tick reports how long it took to commit. No delay is reported twice.
     fn tick(&mut self, id: MemberId) {
         let now = self.now;
-        let runs = self.member(id).state.waits_for_run();
+        let runs = self.member(id).state.has_pending_deadline();
         let Some(lead) = self.member_mut(id).lead.as_mut() else {
             return;
         };
         if !runs {
-            (lead.tick_due_ms, lead.untold_ms) = (Some(now + TICK_INTERVAL.0), 0);
+            (lead.tick_due_ms, lead.unreported_ms) = (Some(now + TICK_INTERVAL.0), 0);
             return;
         }
         let due_ms = *lead.tick_due_ms.get_or_insert(now);
@@ -263,7 +269,7 @@ impl World {
             return;
         }
         let late_ms = now - due_ms;
-        let previous_ms = lead.untold_ms.max(late_ms);
+        let previous_ms = lead.unreported_ms.max(late_ms);
         let ticket = self.append(
             id,
             Principal::Member { member: id },
@@ -272,10 +278,10 @@ impl World {
         );
         if let Some(lead) = self.member_mut(id).lead.as_mut() {
             lead.tick_due_ms = Some(now + TICK_INTERVAL.0);
-            lead.tick = ticket.map(|ticket| Ticking {
+            lead.tick = ticket.map(|ticket| PendingTick {
                 ticket,
                 due_ms,
-                told_ms: late_ms,
+                reported_ms: late_ms,
             });
         }
     }
@@ -283,12 +289,12 @@ impl World {
     fn start_handoff(&mut self, id: MemberId, target: MemberId) {
         let now = self.now;
         self.trace
-            .say(now, format_args!("member {id} hands over to {target}"));
+            .record(now, format_args!("member {id} hands over to {target}"));
         if let Some(lead) = self.member_mut(id).lead.as_mut() {
-            lead.handing_to = Some((target, now));
+            lead.handoff = Some((target, now));
         }
         let at = now + self.random.between(5, 300);
-        self.at_time(
+        self.schedule(
             at,
             Event::Transfer {
                 from: id,
@@ -305,7 +311,7 @@ impl World {
                 .lead
                 .as_ref()
                 .is_some_and(|lead| lead.term == self.log.term);
-        let fails = self.faulty() && self.random.percent(30);
+        let fails = self.in_fault_phase() && self.random.percent(30);
         if leads && !fails && self.reached_by(from).contains(&to) && self.elect(to) {
             self.coverage.handoffs += 1;
             self.member_mut(from).lead = None;
@@ -314,23 +320,23 @@ impl World {
         }
     }
 
-    /// Returns true while a handoff is in progress. Proposes `FailHandoff` if it has timed out.
-    fn hand_over(&mut self, id: MemberId) -> bool {
+    /// Returns true while a handoff is in progress. Proposes `RecordHandoffFailure` if it has timed out.
+    fn poll_handoff(&mut self, id: MemberId) -> bool {
         let now = self.now;
         let Some(lead) = self.member_mut(id).lead.as_mut() else {
             return false;
         };
-        let Some((target, since_ms)) = lead.handing_to else {
+        let Some((target, since_ms)) = lead.handoff else {
             return false;
         };
         if now - since_ms < HANDOFF_TIMEOUT_MS {
             return true;
         }
-        lead.handing_to = None;
+        lead.handoff = None;
         let reason = "it did not take over in time".to_owned();
-        self.decided(
+        self.propose(
             id,
-            Command::FailHandoff(FailHandoff {
+            Command::RecordHandoffFailure(RecordHandoffFailure {
                 target: Some(target),
                 reason,
             }),
@@ -379,7 +385,7 @@ impl World {
             let ready = self.now + self.random.between(5, 60);
             self.log.append(entry, ready);
         } else if lead.in_flight.is_empty() {
-            self.decided(id, Command::CloseMembership(CloseMembership { done: true }));
+            self.propose(id, Command::CloseMembership(CloseMembership { done: true }));
         }
     }
 }

@@ -10,7 +10,7 @@ pub struct Links {
 }
 
 impl Links {
-    pub fn passes(&self, from: MemberId, to: MemberId) -> bool {
+    pub fn is_connected(&self, from: MemberId, to: MemberId) -> bool {
         from == to || !self.cut.contains(&(from, to))
     }
 

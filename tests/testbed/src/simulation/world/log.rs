@@ -28,12 +28,12 @@ pub struct Entry {
     pub appended_ms: u64,
     pub payload: Payload,
     /// Identifies the proposal to the member that waits for its result.
-    pub ticket: Option<Ticket>,
+    pub ticket: Option<ProposalId>,
 }
 
 /// A proposal ID, with which the proposer recognizes its entry when it is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket {
+pub struct ProposalId {
     pub member: MemberId,
     pub number: u64,
 }
@@ -54,7 +54,7 @@ pub struct Log {
     committed: Vec<Entry>,
     pending: Vec<Pending>,
     /// Number of committed entries that each member has stored.
-    held: BTreeMap<MemberId, usize>,
+    stored: BTreeMap<MemberId, usize>,
 }
 
 impl Log {
@@ -67,7 +67,7 @@ impl Log {
             members: BTreeSet::new(),
             committed: Vec::new(),
             pending: Vec::new(),
-            held: BTreeMap::new(),
+            stored: BTreeMap::new(),
         }
     }
 
@@ -90,8 +90,8 @@ impl Log {
         self.pending.iter().map(|pending| &pending.entry)
     }
 
-    pub fn hold(&mut self, member: MemberId, up_to: usize) {
-        let held = self.held.entry(member).or_default();
+    pub fn mark_stored(&mut self, member: MemberId, up_to: usize) {
+        let held = self.stored.entry(member).or_default();
         *held = (*held).max(up_to);
     }
 
@@ -124,7 +124,7 @@ impl Log {
         }
         if ready > 0 {
             let length = self.committed.len();
-            self.hold(leader, length);
+            self.mark_stored(leader, length);
             let mut others: Vec<_> = reached
                 .iter()
                 .copied()
@@ -136,7 +136,7 @@ impl Log {
                 let at = random.between(0, others.len() as u64 - 1) as usize;
                 let member = others.swap_remove(at);
                 voters_with_it += usize::from(self.voters.contains(&member));
-                self.hold(member, length);
+                self.mark_stored(member, length);
             }
         }
         ready
@@ -155,17 +155,17 @@ impl Log {
     /// and they form a majority.
     pub fn may_lead(&self, candidate: MemberId, reached: &[MemberId]) -> bool {
         self.voters.contains(&candidate)
-            && self.held.get(&candidate).copied().unwrap_or(0) >= self.committed.len()
+            && self.stored.get(&candidate).copied().unwrap_or(0) >= self.committed.len()
             && self.has_quorum(reached)
     }
 
     /// Starts a new term. A random prefix of the uncommitted entries survives, as if the new leader
     /// had received it. Returns the lost entries.
     pub fn elect(&mut self, leader: MemberId, now_ms: u64, random: &mut Random) -> Vec<Entry> {
-        let had = random.between(0, self.pending.len() as u64) as usize;
+        let surviving = random.between(0, self.pending.len() as u64) as usize;
         let lost = self
             .pending
-            .split_off(had)
+            .split_off(surviving)
             .into_iter()
             .map(|pending| pending.entry)
             .collect();

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::fleet::view::{Heard, Host as HostView, Sample};
+use aegis_updates_core::fleet::view::{Host as HostView, Liveness, Sample};
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_server::control::cache::Cache;
 
 use super::agent::Agent;
 use super::host::Host;
-use super::log::Ticket;
-use crate::simulation::invariants::losses::Word;
+use super::log::ProposalId;
+use crate::simulation::invariants::losses::HealthReport;
 
 /// The start of virtual wall time. It is a date in 2026, so that clocks can jump back ten years.
 pub const WALL_START_MS: u64 = 1_780_000_000_000;
@@ -58,7 +58,7 @@ pub struct Member {
     pub elected_before: Option<Moment>,
     /// As a follower, it applies no entries until this time.
     pub lags_until_ms: u64,
-    pub lead: Option<Lead>,
+    pub lead: Option<LeaderState>,
     pub removed: bool,
     pub host: Host,
     pub agent: Agent,
@@ -70,37 +70,37 @@ pub struct Member {
 }
 
 /// The in-memory state of a member that believes it is the leader.
-pub struct Lead {
+pub struct LeaderState {
     pub term: u64,
     pub since_ms: u64,
     /// When a majority of the voters last responded.
     pub acknowledged_ms: u64,
-    pub known: BTreeMap<NodeName, Known>,
+    pub known: BTreeMap<NodeName, HostEvidence>,
     /// Its proposed decisions that it has not applied yet, with the time of each proposal.
-    pub in_flight: BTreeMap<Ticket, u64>,
-    pub tick: Option<Ticking>,
+    pub in_flight: BTreeMap<ProposalId, u64>,
+    pub tick: Option<PendingTick>,
     /// `None` until the term is open, because this leader must not report earlier delays.
     pub tick_due_ms: Option<u64>,
     /// The delay of the previous tick, which the next tick must report.
-    pub untold_ms: u64,
+    pub unreported_ms: u64,
     /// The target and start time of a leadership handoff in progress.
-    pub handing_to: Option<(MemberId, u64)>,
+    pub handoff: Option<(MemberId, u64)>,
     /// When each member last responded.
-    pub answered: BTreeMap<MemberId, u64>,
+    pub last_response_ms: BTreeMap<MemberId, u64>,
     /// For each member, when its newest sample arrived and the wall time in that sample.
     pub clocks: BTreeMap<MemberId, (u64, u64)>,
 }
 
 /// The tick in flight, with its due time and the delay that it reported.
-pub struct Ticking {
-    pub ticket: Ticket,
+pub struct PendingTick {
+    pub ticket: ProposalId,
     pub due_ms: u64,
-    pub told_ms: u64,
+    pub reported_ms: u64,
 }
 
 /// What a leader knows about one host from its health samples and from direct probes.
 #[derive(Default)]
-pub struct Known {
+pub struct HostEvidence {
     pub newest: Option<(u64, Sample)>,
     /// The member's applied index in the newest sample.
     pub applied: Option<u64>,
@@ -143,7 +143,7 @@ impl Member {
     }
 }
 
-impl Lead {
+impl LeaderState {
     pub fn new(term: u64, now_ms: u64) -> Self {
         Self {
             term,
@@ -153,14 +153,14 @@ impl Lead {
             in_flight: BTreeMap::new(),
             tick: None,
             tick_due_ms: None,
-            untold_ms: 0,
-            handing_to: None,
-            answered: BTreeMap::new(),
+            unreported_ms: 0,
+            handoff: None,
+            last_response_ms: BTreeMap::new(),
             clocks: BTreeMap::new(),
         }
     }
 
-    pub fn hear(&mut self, node: NodeName, sample: Sample, applied: u64, now_ms: u64) {
+    pub fn record_sample(&mut self, node: NodeName, sample: Sample, applied: u64, now_ms: u64) {
         let known = self.known.entry(node).or_default();
         known.applied = Some(applied);
         known.unhealthy_since_ms = if sample.healthy {
@@ -176,51 +176,53 @@ impl Lead {
     }
 
     /// Summarizes the health information received about one database, for the invariant checks.
-    pub fn word(&self, name: &NodeName, now_ms: u64) -> Word {
-        let nothing = Known::default();
+    pub fn evidence(&self, name: &NodeName, now_ms: u64) -> HealthReport {
+        let nothing = HostEvidence::default();
         let known = self.known.get(name).unwrap_or(&nothing);
-        let young = |at_ms: u64| now_ms - at_ms <= HEALTH_AGE_MAX.0;
+        let is_fresh = |at_ms: u64| now_ms - at_ms <= HEALTH_AGE_MAX.0;
         let last_ms = known.newest.as_ref().map_or(self.since_ms, |(at, _)| *at);
         let lost_since_ms = match &known.newest {
-            Some((at, sample)) if young(*at) => {
+            Some((at, sample)) if is_fresh(*at) => {
                 known.unhealthy_since_ms.filter(|_| !sample.healthy)
             }
             _ => {
-                let probed = known.probed.filter(|(at, _)| young(*at));
+                let probed = known.probed.filter(|(at, _)| is_fresh(*at));
                 let since_ms = last_ms.max(known.healthy_ms.unwrap_or(0));
                 probed.and_then(|(_, serves)| (!serves).then_some(since_ms))
             }
         };
-        Word {
+        HealthReport {
             healthy_ago_ms: now_ms - known.healthy_ms.unwrap_or(self.since_ms),
             lost_for_ms: lost_since_ms.map(|since_ms| now_ms - since_ms),
         }
     }
 
     /// Builds the view of one host that `decide` receives.
-    pub fn host(&self, name: &NodeName, now_ms: u64) -> HostView {
-        let nothing = Known::default();
+    pub fn host_view(&self, name: &NodeName, now_ms: u64) -> HostView {
+        let nothing = HostEvidence::default();
         let known = self.known.get(name).unwrap_or(&nothing);
         let since = |at: u64| Millis(now_ms.saturating_sub(at));
         let heard = match &known.newest {
-            None => Heard::Unknown,
-            Some((at, _)) if since(*at) > HEALTH_AGE_MAX => Heard::Silent { age: since(*at) },
-            Some((at, sample)) => Heard::Lately {
+            None => Liveness::Unknown,
+            Some((at, _)) if since(*at) > HEALTH_AGE_MAX => {
+                Liveness::Unreachable { age: since(*at) }
+            }
+            Some((at, sample)) => Liveness::Recent {
                 age: since(*at),
                 sample: sample.clone().into(),
             },
         };
         let last = known.newest.as_ref().map_or(self.since_ms, |(at, _)| *at);
         HostView {
-            heard,
-            silent_for: since(last),
+            liveness: heard,
+            unreachable_for: since(last),
             unhealthy_for: known.unhealthy_since_ms.map(since),
             probed: known
                 .probed
                 .filter(|(at, _)| since(*at) <= HEALTH_AGE_MAX)
                 .map(|(_, serves)| serves),
             served_ago: known.served_ms.map(since),
-            replaced: None,
+            ca_rotation_step: None,
             applied: known.applied,
         }
     }

@@ -41,46 +41,46 @@ use std::collections::{BTreeMap, BinaryHeap};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, PlanId};
 use aegis_updates_core::decision::waiting::Wait;
-use aegis_updates_core::host_machine::{Failure, Gave, Input};
+use aegis_updates_core::host_machine::{EffectOutput, Failure, Input};
 use aegis_updates_core::state_machine::commands::Command;
 use aegis_updates_core::state_machine::image;
 use aegis_updates_core::state_machine::submission::Position;
-use agent::Letter;
+use agent::Message;
 use links::Links;
 use log::{Entry, Log};
 use member::{Daemon, Member};
-use truth::Truth;
+use truth::GroundTruth;
 
 use super::coverage::Coverage;
 use super::invariants::{i10, i11};
 use super::oracle::Oracle;
 use super::random::Random;
-use super::setting::Setting;
+use super::setting::WorldConfig;
 use super::trace::Trace;
 
 /// Something that happens at a scheduled virtual time. See `World::handle`.
 pub enum Event {
     Raft,
-    Lap(MemberId),
+    DaemonStep(MemberId),
     Sample(MemberId),
     HealthProbe(MemberId),
-    ActActs {
+    ApplyEffect {
         member: MemberId,
-        act: u64,
-        life: u64,
+        effect_id: u64,
+        incarnation: u64,
     },
-    ActEnds {
+    FinishEffect {
         member: MemberId,
-        act: u64,
-        life: u64,
+        effect_id: u64,
+        incarnation: u64,
         cancelled: bool,
     },
-    Letter {
+    Message {
         from: MemberId,
         to: MemberId,
-        letter: Box<Letter>,
+        message: Box<Message>,
     },
-    Answer {
+    Response {
         to: MemberId,
         input: Box<Input>,
     },
@@ -93,11 +93,11 @@ pub enum Event {
         from: MemberId,
         to: MemberId,
     },
-    DatabaseEnds {
+    DatabaseExits {
         member: MemberId,
         run: u64,
     },
-    KeepRunning {
+    SupervisorRestart {
         member: MemberId,
     },
     StartDaemon(MemberId),
@@ -109,8 +109,8 @@ pub enum Event {
     FaultsEnd,
     Operator,
     Colleagues,
-    TurnBack(PlanId),
-    FallIll(MemberId),
+    RollBack(PlanId),
+    DegradeDatabase(MemberId),
 }
 
 /// A queued event. Events with the same time run in the order in which they were scheduled.
@@ -127,12 +127,12 @@ pub struct World {
     pub random: Random,
     /// A separate random stream for optional actors and hooks, so that their draws do not affect
     /// the rest of a seed.
-    pub chance: Random,
-    pub setting: Setting,
+    pub actor_random: Random,
+    pub config: WorldConfig,
     pub log: Log,
     pub links: Links,
     pub members: Vec<Member>,
-    pub truth: Truth,
+    pub truth: GroundTruth,
     pub oracle: Oracle,
     pub coverage: Coverage,
     pub trace: Trace,
@@ -143,7 +143,7 @@ pub struct World {
     pub origin_down_until_ms: u64,
     /// Results of effects that have been applied but not yet reported, by member, effect ID and
     /// daemon incarnation.
-    pub results: BTreeMap<(MemberId, u64, u64), Result<Gave, Failure>>,
+    pub results: BTreeMap<(MemberId, u64, u64), Result<EffectOutput, Failure>>,
     /// The revision and precondition digest from each plan's preview, to be used when it is
     /// executed.
     previewed: BTreeMap<PlanId, (u64, Digest)>,
@@ -153,22 +153,22 @@ pub struct World {
 
 /// How long the cluster may take to settle after the fault phase. It covers staging, updating and
 /// rolling back every node within its deadlines, plus the strategy's two plan deadlines.
-pub const BOUND_MS: u64 = 700_000;
+pub const SETTLE_TIMEOUT_MS: u64 = 700_000;
 /// The cluster counts as settled after staying so for this long.
-const REST_MS: u64 = 5_000;
+const SETTLED_FOR_MS: u64 = 5_000;
 
 impl World {
-    pub fn new(seed: u64, setting: Setting, keep_trace: bool) -> Self {
+    pub fn new(seed: u64, config: WorldConfig, keep_trace: bool) -> Self {
         let oracle = Oracle::new();
         Self {
             now: 0,
             random: Random::new(seed),
-            chance: Random::new(!seed),
-            setting,
+            actor_random: Random::new(!seed),
+            config,
             log: Log::new(),
             links: Links::default(),
             members: Vec::new(),
-            truth: Truth::default(),
+            truth: GroundTruth::default(),
             oracle,
             coverage: Coverage::default(),
             trace: Trace::new(keep_trace),
@@ -183,7 +183,7 @@ impl World {
         }
     }
 
-    pub fn at_time(&mut self, at_ms: u64, event: Event) {
+    pub fn schedule(&mut self, at_ms: u64, event: Event) {
         self.scheduled += 1;
         let number = self.scheduled;
         self.queue.push(Reverse(Scheduled {
@@ -196,54 +196,54 @@ impl World {
     /// Runs until the cluster settles after the fault phase, the timeout expires or an invariant is
     /// violated.
     pub fn run(&mut self) {
-        self.run_to_rest(self.setting.faults_end_ms + BOUND_MS);
+        self.run_until_settled(self.config.faults_end_ms + SETTLE_TIMEOUT_MS);
     }
 
     /// Like `run`, but counts the timeout from now. Use it after submitting a command.
-    pub fn rest(&mut self) {
-        self.run_to_rest(self.now + BOUND_MS);
+    pub fn settle(&mut self) {
+        self.run_until_settled(self.now + SETTLE_TIMEOUT_MS);
     }
 
-    fn run_to_rest(&mut self, end: u64) {
-        let mut rests_since = None;
+    fn run_until_settled(&mut self, end: u64) {
+        let mut settled_since = None;
         while let Some(Reverse(next)) = self.queue.pop() {
             self.now = next.at_ms.max(self.now);
             self.coverage.events += 1;
             self.handle(next.event);
-            self.oracle.take_wrongs(&mut self.truth);
-            if self.oracle.is_broken() {
+            self.oracle.collect_violations(&mut self.truth);
+            if self.oracle.has_violation() {
                 return;
             }
             if self.now > end {
                 break;
             }
-            if self.now > self.setting.faults_end_ms && self.coverage.events.is_multiple_of(16) {
-                if i11::unrest(self).is_none() {
-                    let since = *rests_since.get_or_insert(self.now);
-                    if self.now - since >= REST_MS {
+            if self.now > self.config.faults_end_ms && self.coverage.events.is_multiple_of(16) {
+                if i11::describe_unconverged(self).is_none() {
+                    let since = *settled_since.get_or_insert(self.now);
+                    if self.now - since >= SETTLED_FOR_MS {
                         break;
                     }
                 } else {
-                    rests_since = None;
+                    settled_since = None;
                 }
             }
         }
-        if let Some(unrest) = i11::unrest(self) {
-            self.oracle.broken("I11", unrest);
+        if let Some(unrest) = i11::describe_unconverged(self) {
+            self.oracle.record_violation("I11", unrest);
         }
     }
 
     /// Runs until the condition holds. Returns false on a timeout or an invariant violation.
-    pub fn run_until(&mut self, within_ms: u64, so: impl Fn(&Self) -> bool) -> bool {
+    pub fn run_until(&mut self, within_ms: u64, condition: impl Fn(&Self) -> bool) -> bool {
         let limit = self.now + within_ms;
-        while !so(self) {
+        while !condition(self) {
             let Some(Reverse(next)) = self.queue.pop() else {
                 return false;
             };
             self.now = next.at_ms.max(self.now);
             self.handle(next.event);
-            self.oracle.take_wrongs(&mut self.truth);
-            if self.oracle.is_broken() || self.now > limit {
+            self.oracle.collect_violations(&mut self.truth);
+            if self.oracle.has_violation() || self.now > limit {
                 return false;
             }
         }
@@ -251,51 +251,55 @@ impl World {
     }
 
     fn handle(&mut self, event: Event) {
-        if let Some(later) = self.put_off(&event) {
-            return self.at_time(later, event);
+        if let Some(later) = self.deferred_until(&event) {
+            return self.schedule(later, event);
         }
         match event {
             Event::Raft => {
-                self.raft();
-                self.truth.beat(&self.members, self.now);
-                self.clients_act();
-                let strategy = self.setting.strategy.clone().completed();
+                self.step_raft();
+                self.truth.sample_hosts(&self.members, self.now);
+                self.step_clients();
+                let strategy = self.config.strategy.clone().normalized();
                 self.oracle
-                    .down_by_plan(&self.truth, strategy.max_unavailable as usize);
+                    .check_disruption_budget(&self.truth, strategy.max_unavailable as usize);
                 let beat = self.random.between(20, 60);
-                self.at_time(self.now + beat, Event::Raft);
+                self.schedule(self.now + beat, Event::Raft);
             }
-            Event::Lap(id) => {
-                self.lap_agent(id);
+            Event::DaemonStep(id) => {
+                self.step_agent(id);
                 if self.is_awake(id) {
-                    self.lap_leader(id);
+                    self.step_leader(id);
                 }
-                let gap = self.lap_gap(id);
-                self.at_time(self.now + gap, Event::Lap(id));
+                let gap = self.step_interval_ms(id);
+                self.schedule(self.now + gap, Event::DaemonStep(id));
             }
             Event::Sample(id) => {
-                self.tell(id, Input::Tick);
-                self.sample(id);
-                self.at_time(self.now + 1_000, Event::Sample(id));
+                self.send_input(id, Input::Tick);
+                self.send_sample(id);
+                self.schedule(self.now + 1_000, Event::Sample(id));
             }
-            Event::HealthProbe(id) => self.look(id),
-            Event::ActActs { member, act, life } => self.act_acts(member, act, life),
-            Event::ActEnds {
+            Event::HealthProbe(id) => self.probe(id),
+            Event::ApplyEffect {
                 member,
-                act,
-                life,
+                effect_id,
+                incarnation,
+            } => self.apply_effect(member, effect_id, incarnation),
+            Event::FinishEffect {
+                member,
+                effect_id,
+                incarnation,
                 cancelled,
-            } => self.act_ends(member, act, life, cancelled),
-            Event::Letter { from, to, letter } => self.letter(from, to, *letter),
-            Event::Answer { to, input } => self.tell(to, *input),
+            } => self.finish_effect(member, effect_id, incarnation, cancelled),
+            Event::Message { from, to, message } => self.receive_message(from, to, *message),
+            Event::Response { to, input } => self.send_input(to, *input),
             Event::Append {
                 member,
                 term,
                 command,
             } => self.append_late(member, term, *command),
             Event::Transfer { from, to } => self.transfer(from, to),
-            Event::DatabaseEnds { member, run } => self.database_ends(member, run),
-            Event::KeepRunning { member } => self.keep_running(member),
+            Event::DatabaseExits { member, run } => self.handle_database_exit(member, run),
+            Event::SupervisorRestart { member } => self.supervise_database(member),
             Event::StartDaemon(id) => {
                 if matches!(self.member(id).daemon, Daemon::Down { .. })
                     && self.member(id).has_power()
@@ -307,24 +311,24 @@ impl World {
             Event::PowerCut(id) => self.power_off(id, self.now + 2_000),
             Event::PowerOn(id) => self.power_on(id),
             Event::Heal => self.links.heal(),
-            Event::Fault => self.fault(),
-            Event::FaultsEnd => self.faults_end(),
-            Event::Operator => self.operator(),
-            Event::Colleagues => self.colleagues_act(),
-            Event::TurnBack(plan) => self.turn_back(plan),
-            Event::FallIll(id) => self.fall_ill(id),
+            Event::Fault => self.inject_random_fault(),
+            Event::FaultsEnd => self.end_faults(),
+            Event::Operator => self.step_operator(),
+            Event::Colleagues => self.step_colleagues(),
+            Event::RollBack(plan) => self.roll_back(plan),
+            Event::DegradeDatabase(id) => self.degrade_database(id),
         }
     }
 
     /// If the event belongs to a frozen daemon, returns the time after the thaw at which to run it.
-    fn put_off(&self, event: &Event) -> Option<u64> {
-        let (Event::Lap(id)
+    fn deferred_until(&self, event: &Event) -> Option<u64> {
+        let (Event::DaemonStep(id)
         | Event::HealthProbe(id)
         | Event::Append { member: id, .. }
-        | Event::Answer { to: id, .. }
-        | Event::ActActs { member: id, .. }
-        | Event::ActEnds { member: id, .. }
-        | Event::Letter { to: id, .. }) = event
+        | Event::Response { to: id, .. }
+        | Event::ApplyEffect { member: id, .. }
+        | Event::FinishEffect { member: id, .. }
+        | Event::Message { to: id, .. }) = event
         else {
             return None;
         };
@@ -335,37 +339,36 @@ impl World {
     }
 
     /// Passes a committed entry to the oracle and acts on what it found.
-    fn oracle_sees(&mut self, position: Position, entry: &Entry) {
+    fn notify_oracle(&mut self, position: Position, entry: &Entry) {
         self.coverage.entries += 1;
-        let refused = self.oracle.sees(
+        let refused = self.oracle.apply_entry(
             self.now,
             position,
             entry,
             &mut self.coverage,
             &mut self.trace,
         );
-        for member in self.oracle.removed_members() {
+        for member in self.oracle.take_removed_members() {
             self.members[(member.0 - 1) as usize].removed = true;
-            self.truth.written_off(member);
+            self.truth.write_off(member);
         }
         if let Some(written_off) = self.oracle.take_written_off() {
-            self.truth.written_off(written_off);
+            self.truth.write_off(written_off);
         }
         if let Some(plan) = self.oracle.plan_ended() {
-            i10::judge(self, plan);
-            self.plan_ended(plan);
+            i10::check_hosts(self, plan);
+            self.check_rollback_deadline(plan);
         }
         if let (Some((to, input)), Some(leader)) = (refused, self.log.leader) {
-            self.answer(leader, to, input);
+            self.respond(leader, to, input);
         }
     }
 
     /// Checks I11: a rollback must not run into its deadline long after the faults ended, unless
     /// something still blocks it.
-    fn plan_ended(&mut self, plan: PlanId) {
-        let quiet =
-            self.now > self.setting.faults_end_ms + self.setting.strategy.rollback_deadline.0;
-        let all_there = self
+    fn check_rollback_deadline(&mut self, plan: PlanId) {
+        let quiet = self.now > self.config.faults_end_ms + self.config.strategy.rollback_deadline.0;
+        let all_powered = self
             .members
             .iter()
             .all(|member| member.removed || member.has_power());
@@ -373,43 +376,47 @@ impl World {
         let found = state.plans.get(&plan);
         let detail = found.and_then(|plan| plan.detail.clone());
         // A skipped node that is down is the operator's to repair, and the other nodes wait for it.
-        let skipped = found.is_some_and(|plan| i11::skipped_is_out(state, plan));
+        let skipped = found.is_some_and(|plan| i11::has_unavailable_skipped_node(state, plan));
         // The previous release may be bad too. Then no node can safely be taken down.
-        let sound = self.members.iter().all(|member| {
+        let all_stable = self.members.iter().all(|member| {
             let process = member.host.process.as_ref();
-            member.removed || process.is_some_and(|process| process.stays())
+            member.removed || process.is_some_and(|process| process.is_stable())
         });
         let detail = detail.unwrap_or_default();
-        if let Err(detail) = i11::overdue(&detail, quiet && all_there && sound && !skipped) {
-            self.oracle.broken("I11", detail);
+        if let Err(detail) =
+            i11::check_rollback_deadline(&detail, quiet && all_powered && all_stable && !skipped)
+        {
+            self.oracle.record_violation("I11", detail);
         }
     }
 
     /// Reloads a member's state from its serialized rows, as a restarted daemon does, and checks
     /// that it is unchanged (I14).
-    pub fn restore_image(&mut self, id: MemberId) {
-        let at = self.at(id);
+    pub fn reload_state(&mut self, id: MemberId) {
+        let at = self.index_of(id);
         let before = &self.members[at].state;
-        let restored = image::all(before).and_then(|rows| image::restore(rows.into_iter()));
+        let restored = image::all_rows(before).and_then(|rows| image::restore(rows.into_iter()));
         match restored {
             Ok(state) if state == *before => self.members[at].state = state,
             Ok(_) => self
                 .oracle
-                .broken("I14", format!("member {id}: the image is not the state")),
-            Err(error) => self.oracle.broken("I14", format!("member {id}: {error}")),
+                .record_violation("I14", format!("member {id}: the image is not the state")),
+            Err(error) => self
+                .oracle
+                .record_violation("I14", format!("member {id}: {error}")),
         }
     }
 
     /// Occasionally crashes the daemon between two actions during the fault phase. Returns true if
     /// it did.
-    fn crashes_here(&mut self, id: MemberId) -> bool {
-        let dies = self.faulty()
-            && self.setting.fault_rate > 0
-            && self.random.next() % 4_000 < self.setting.fault_rate / 20;
+    fn maybe_crash(&mut self, id: MemberId) -> bool {
+        let dies = self.in_fault_phase()
+            && self.config.fault_rate > 0
+            && self.random.next() % 4_000 < self.config.fault_rate / 20;
         if dies {
             self.coverage.crashes_between_actions += 1;
             let (now, back) = (self.now, self.random.between(100, 5_000));
-            self.trace.say(
+            self.trace.record(
                 now,
                 format_args!("FAULT crash between actions (member {id})"),
             );
@@ -419,20 +426,20 @@ impl World {
     }
 
     /// Returns whether random faults are enabled and the fault phase has not ended.
-    pub fn faulty(&self) -> bool {
-        self.now < self.setting.faults_end_ms && self.setting.fault_rate > 0
+    pub fn in_fault_phase(&self) -> bool {
+        self.now < self.config.faults_end_ms && self.config.fault_rate > 0
     }
 
-    pub fn at(&self, id: MemberId) -> usize {
+    pub fn index_of(&self, id: MemberId) -> usize {
         (id.0 - 1) as usize
     }
 
     pub fn member(&self, id: MemberId) -> &Member {
-        &self.members[self.at(id)]
+        &self.members[self.index_of(id)]
     }
 
     pub fn member_mut(&mut self, id: MemberId) -> &mut Member {
-        let at = self.at(id);
+        let at = self.index_of(id);
         &mut self.members[at]
     }
 
@@ -441,7 +448,7 @@ impl World {
     }
 
     /// Returns the members that have not been removed from the cluster.
-    pub fn present(&self) -> Vec<MemberId> {
+    pub fn member_ids(&self) -> Vec<MemberId> {
         self.members
             .iter()
             .filter(|member| !member.removed)

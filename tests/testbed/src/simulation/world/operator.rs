@@ -21,11 +21,11 @@ use aegis_updates_core::state_machine::commands::{
 use super::{Event, World};
 
 impl World {
-    pub fn operator(&mut self) {
-        if self.now < self.setting.faults_end_ms {
+    pub fn step_operator(&mut self) {
+        if self.now < self.config.faults_end_ms {
             let gap = self.random.between(500, 6_000);
-            self.at_time(self.now + gap, Event::Operator);
-            self.others_act();
+            self.schedule(self.now + gap, Event::Operator);
+            self.step_background_actors();
             self.act_as_operator();
         }
     }
@@ -33,7 +33,7 @@ impl World {
     fn act_as_operator(&mut self) {
         let state = &self.oracle.state;
         if let Some(plan) = state.live_plan().cloned() {
-            return self.steer(&plan);
+            return self.intervene(&plan);
         }
         if let Some(pending) = state
             .plans
@@ -43,10 +43,10 @@ impl World {
             let plan = pending.id;
             let (revision, basis) = self.previewed.remove(&plan).unzip();
             let revision = revision.or(Some(pending.revision));
-            if self.setting.operator_acts && self.random.percent(3) {
-                return self.says("cancel", Command::CancelPlan(CancelPlan { plan }));
+            if self.config.operator_intervenes && self.random.percent(3) {
+                return self.submit("cancel", Command::CancelPlan(CancelPlan { plan }));
             }
-            return self.says(
+            return self.submit(
                 "execute",
                 Command::ExecutePlan(ExecutePlan {
                     plan,
@@ -55,7 +55,7 @@ impl World {
                 }),
             );
         }
-        let made = state.plans.len();
+        let plan_count = state.plans.len();
         let last = state
             .plans
             .values()
@@ -63,43 +63,44 @@ impl World {
             .map(|plan| (plan.id, plan.status.clone()));
         let backed_up = newest_update(state).filter(|plan| plan.strategy.snapshot);
         if let Some(plan) = backed_up.map(|plan| plan.id)
-            && self.setting.operator_acts
+            && self.config.operator_intervenes
             && self.random.percent(40)
         {
-            return self.says("restore", RestoreBackups { plan }.into());
+            return self.submit("restore", RestoreBackups { plan }.into());
         }
         if let Some((plan, status)) = last
             && matches!(status, Status::Completed | Status::Failed)
-            && self.setting.operator_acts
+            && self.config.operator_intervenes
             && self.random.percent(25)
         {
-            self.trouble_for_the_way_back();
+            self.inject_rollback_fault();
             let (nodes, data) = Default::default();
             let rollback = Command::RollBackPlan(RollBackPlan { plan, nodes, data });
-            return self.says("rollback of a final plan", rollback);
+            return self.submit("rollback of a final plan", rollback);
         }
-        let kept = self.oracle.state.quarantine.keys().next().copied();
-        if let Some(sha256) = kept.filter(|_| self.setting.operator_acts && self.random.percent(40))
+        let quarantined = self.oracle.state.quarantine.keys().next().copied();
+        if let Some(sha256) =
+            quarantined.filter(|_| self.config.operator_intervenes && self.random.percent(40))
         {
             let command = Command::LiftQuarantine(LiftQuarantine { sha256 });
-            return self.says("unquarantine", command);
+            return self.submit("unquarantine", command);
         }
-        if made < self.setting.asked.len() {
+        if plan_count < self.config.releases.len() {
             // Now and then the same again: some nodes may be there already.
-            let same = made > 0 && self.random.percent(15);
+            let same = plan_count > 0 && self.random.percent(15);
             self.coverage.releases += 1;
-            self.create("create", if same { made - 1 } else { made });
-        } else if self.setting.operator_acts && self.random.percent(8) {
-            self.create("create an older one", 0);
-        } else if self.setting.operator_acts && self.random.percent(15) {
-            self.work_on_hosts();
-        } else if self.setting.operator_acts && self.random.percent(30) {
-            self.tidy_members();
+            self.create_plan("create", if same { plan_count - 1 } else { plan_count });
+        } else if self.config.operator_intervenes && self.random.percent(8) {
+            self.create_plan("create an older one", 0);
+        } else if self.config.operator_intervenes && self.random.percent(15) {
+            self.create_maintenance_plan();
+        } else if self.config.operator_intervenes && self.random.percent(30) {
+            self.remove_lost_member();
         }
     }
 
     /// Issues a random command for an active plan.
-    fn steer(&mut self, plan: &Plan) {
+    fn intervene(&mut self, plan: &Plan) {
         let id = plan.id;
         if let Status::Paused { of, quorum_lost } = plan.status {
             match self.random.between(0, 99) {
@@ -111,7 +112,7 @@ impl World {
                         Direction::Forward
                     };
                     let direction = (quorum_lost || self.random.percent(50)).then_some(asked);
-                    self.says(
+                    self.submit(
                         "resume",
                         Command::ResumePlan(ResumePlan {
                             plan: id,
@@ -121,27 +122,27 @@ impl World {
                 }
                 45..=59 => self.retry(plan),
                 60..=69 => self.skip(plan, true),
-                70..=72 => self.says("cancel", Command::CancelPlan(CancelPlan { plan: id })),
+                70..=72 => self.submit("cancel", Command::CancelPlan(CancelPlan { plan: id })),
                 _ => {}
             }
             return;
         }
-        if !self.setting.operator_acts {
+        if !self.config.operator_intervenes {
             return;
         }
         if !plan.all_staged() && self.now.is_multiple_of(3) {
             return self.edit(plan, plan.strategy.deadlines.clone());
         }
         match self.random.between(0, 99) {
-            0..=9 => self.says("pause", Command::PausePlan(PausePlan { plan: id })),
-            10..=10 => self.says("cancel", Command::CancelPlan(CancelPlan { plan: id })),
+            0..=9 => self.submit("pause", Command::PausePlan(PausePlan { plan: id })),
+            10..=10 => self.submit("cancel", Command::CancelPlan(CancelPlan { plan: id })),
             11..=12 => {
                 // Alternate between a longer deadline and the original one.
-                let mut deadlines = self.setting.strategy.deadlines.clone();
+                let mut deadlines = self.config.strategy.deadlines.clone();
                 deadlines.verify.0 += 2_000 * (self.now % 2);
                 self.edit(plan, deadlines);
             }
-            13..=14 => self.says(
+            13..=14 => self.submit(
                 "rollback",
                 Command::RollBackPlan(RollBackPlan {
                     plan: id,
@@ -153,15 +154,15 @@ impl World {
             28..=29 => self.skip(plan, false),
             30..=33 => self.skip(plan, true),
             34..=51 => self.release_slots(),
-            52..=55 => self.create("second plan", 0),
-            56..=60 => self.tidy_members(),
-            61 => self.condemn(plan),
+            52..=55 => self.create_plan("second plan", 0),
+            56..=60 => self.remove_lost_member(),
+            61 => self.quarantine_release(plan),
             62..=69 => {
                 if let Some(node) = plan.nodes.keys().next().cloned() {
                     // Half of the time, extend the drain instead of ending it.
                     let after_ms = 20_000 * (self.now % 2);
                     let undrain = UndrainNode { node, after_ms };
-                    self.says("undrain", Command::UndrainNode(undrain));
+                    self.submit("undrain", Command::UndrainNode(undrain));
                 }
             }
             _ => {}
@@ -186,13 +187,13 @@ impl World {
             source,
             revision: Some(plan.revision),
         };
-        self.says(what, Command::EditPlan(edit));
+        self.submit(what, Command::EditPlan(edit));
     }
 
     /// Creates a plan that restarts all databases, or one that drains a node for a while.
-    fn work_on_hosts(&mut self) {
+    fn create_maintenance_plan(&mut self) {
         let drained = if self.random.percent(50) {
-            self.random.pick(&self.present()).copied()
+            self.random.pick(&self.member_ids()).copied()
         } else {
             None
         };
@@ -203,7 +204,7 @@ impl World {
             nodes: node.map(|node| [node].into()),
             strategy: Strategy {
                 hard_fork: false,
-                ..self.setting.strategy.clone()
+                ..self.config.strategy.clone()
             },
             data: Default::default(),
         };
@@ -211,40 +212,40 @@ impl World {
             Some(_) => "create a drain",
             None => "create a restart",
         };
-        self.says(what, Command::CreatePlan(spec));
+        self.submit(what, Command::CreatePlan(spec));
     }
 
     /// Quarantines the release that the plan is rolling out.
-    fn condemn(&mut self, plan: &Plan) {
+    fn quarantine_release(&mut self, plan: &Plan) {
         if let Some(release) = &plan.release {
             let (sha256, version) = (release.sha256, release.version.to_string());
             let command = QuarantineRelease { sha256, version };
-            self.says("quarantine", Command::QuarantineRelease(command));
+            self.submit("quarantine", Command::QuarantineRelease(command));
         }
     }
 
     /// Sometimes injects a fault aimed at a rollback plan, because those plans are too rare for
     /// random faults to cover. Either a member lags so that it never sees the plan, or a database
     /// becomes unhealthy after it is rolled back.
-    fn trouble_for_the_way_back(&mut self) {
-        if !self.faulty() || !self.random.percent(30) {
+    fn inject_rollback_fault(&mut self) {
+        if !self.in_fault_phase() || !self.random.percent(30) {
             return;
         }
-        let Some(&victim) = self.random.pick(&self.present()) else {
+        let Some(&victim) = self.random.pick(&self.member_ids()) else {
             return;
         };
         if self.random.percent(50) {
             self.member_mut(victim).lags_until_ms = self.now + self.random.between(55, 90) * 1_000;
         } else {
             let gap = self.random.between(3_000, 20_000);
-            self.at_time(self.now + gap, Event::FallIll(victim));
+            self.schedule(self.now + gap, Event::DegradeDatabase(victim));
         }
     }
 
-    pub fn create(&mut self, what: &'static str, asked: usize) {
+    pub fn create_plan(&mut self, what: &'static str, asked: usize) {
         let (release, strategy) = (
-            self.setting.asked[asked].clone(),
-            self.setting.strategy.clone(),
+            self.config.releases[asked].clone(),
+            self.config.strategy.clone(),
         );
         let spec = Spec {
             release: Some(release),
@@ -253,11 +254,11 @@ impl World {
             strategy,
             data: Default::default(),
         };
-        self.says(what, Command::CreatePlan(spec));
+        self.submit(what, Command::CreatePlan(spec));
     }
 
-    pub fn turn_back(&mut self, plan: PlanId) {
-        self.says(
+    pub fn roll_back(&mut self, plan: PlanId) {
+        self.submit(
             "rollback",
             Command::RollBackPlan(RollBackPlan {
                 plan,
@@ -283,9 +284,9 @@ impl World {
             // Sometimes request a rollback before the retried node has started.
             if self.random.percent(20) {
                 let gap = self.random.between(1, 300);
-                self.at_time(self.now + gap, Event::TurnBack(plan.id));
+                self.schedule(self.now + gap, Event::RollBack(plan.id));
             }
-            self.says(
+            self.submit(
                 "retry",
                 Command::RetryNode(RetryNode {
                     plan: plan.id,
@@ -310,7 +311,7 @@ impl World {
             .map(|(name, _)| name.clone())
             .collect();
         if let Some(node) = self.random.pick(&names).cloned() {
-            self.says(
+            self.submit(
                 "skip",
                 Command::SkipNode(SkipNode {
                     plan: plan.id,
@@ -333,8 +334,8 @@ impl World {
             .collect();
         if let Some((node, member)) = self.random.pick(&held).cloned() {
             let host_is_off = self.member(member).off_until_ms == Some(u64::MAX);
-            let heard = self.leader_heard(&node);
-            self.says(
+            let heard = self.is_reachable_from_leader(&node);
+            self.submit(
                 "release-slot",
                 Command::ReleaseSlot(ReleaseSlot {
                     node,
@@ -346,7 +347,7 @@ impl World {
     }
 
     /// Removes a node whose host is permanently lost, if enough members remain.
-    fn tidy_members(&mut self) {
+    fn remove_lost_member(&mut self) {
         let gone = self
             .members
             .iter()
@@ -355,8 +356,8 @@ impl World {
             && self.log.members.len() > 2
             && self.oracle.state.nodes.contains_key(&node)
         {
-            let reachable = self.leader_heard(&node);
-            self.says(
+            let reachable = self.is_reachable_from_leader(&node);
+            self.submit(
                 "remove member",
                 Command::OpenMembership(OpenMembership {
                     change: Change::Remove { node, reachable },
@@ -365,7 +366,7 @@ impl World {
         }
     }
 
-    fn leader_heard(&self, node: &NodeName) -> bool {
+    fn is_reachable_from_leader(&self, node: &NodeName) -> bool {
         let lead = self
             .log
             .leader
@@ -377,18 +378,18 @@ impl World {
 
     /// Submits a command as the operator, as if any member had forwarded it to the leader. `what`
     /// labels it in the trace and the coverage. The command is dropped if no leader is available.
-    pub fn says(&mut self, what: &'static str, command: Command) {
-        self.says_as("operator", Role::Operator, what, command);
+    pub fn submit(&mut self, what: &'static str, command: Command) {
+        self.submit_as("operator", Role::Operator, what, command);
     }
 
-    pub fn says_as(&mut self, who: &str, role: Role, what: &'static str, command: Command) {
+    pub fn submit_as(&mut self, who: &str, role: Role, what: &'static str, command: Command) {
         let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) else {
             return;
         };
         let opened = self.member(leader).state.head.term.opened;
         if opened && self.member(leader).lead.is_some() {
             let now = self.now;
-            self.trace.say(now, format_args!("{who}: {what}"));
+            self.trace.record(now, format_args!("{who}: {what}"));
             *self.coverage.operator.entry(what).or_default() += 1;
             let actor = Principal::Token {
                 id: who.to_owned(),

@@ -17,8 +17,8 @@ use aegis_updates_core::releases::repository::{Metadata, Repository, Versions};
 use aegis_updates_core::snapshots;
 use aegis_updates_core::state_machine::approvals;
 use aegis_updates_core::state_machine::commands::{
-    AdvanceEpoch, ApproveSnapshot, Command, ExecutePlan, InvalidateCache, KeepMetadata, NoteBackup,
-    ProposeSnapshot, PruneJournal, TrustRepository,
+    AdvanceEpoch, ApproveSnapshot, Command, ExecutePlan, InvalidateCache, ProposeSnapshot,
+    PruneJournal, RecordBackup, TrustRepository, UpdateMetadata,
 };
 
 use super::World;
@@ -26,52 +26,52 @@ use super::approvers::APPROVER;
 use crate::simulation::random::Random;
 
 impl World {
-    pub fn others_act(&mut self) {
-        if !self.setting.operator_acts {
+    pub fn step_background_actors(&mut self) {
+        if !self.config.operator_intervenes {
             return;
         }
-        let mut chance = Random::new(self.now);
+        let mut random = Random::new(self.now);
         let state = &self.oracle.state;
         let pending = state
             .plans
             .open()
             .find(|plan| plan.status == Status::Pending);
-        let asks = approvals::needed(state);
+        let approvals_needed = approvals::needed(state);
         let known = state.repositories.get(&());
         let targets = known.map(|known| known.metadata.versions.targets);
         if let Some(command) = self.second_team() {
-            return self.says("a second team", command);
+            return self.submit("a second team", command);
         }
         match (state.live_plan().cloned(), pending.cloned(), targets) {
-            (None, Some(plan), _) if asks > 0 && chance.percent(60) => {
+            (None, Some(plan), _) if approvals_needed > 0 && random.percent(60) => {
                 self.approve(APPROVER, &plan)
             }
-            (None, _, _) if asks == 0 && chance.percent(2) => self.ask_for_approvals(),
-            (None, _, None) if chance.percent(4) => self.trust(),
-            (Some(plan), _, Some(targets)) if chance.percent(2) => {
+            (None, _, _) if approvals_needed == 0 && random.percent(2) => self.enable_approvals(),
+            (None, _, None) if random.percent(4) => self.trust_repository(),
+            (Some(plan), _, Some(targets)) if random.percent(2) => {
                 if let Some(release) = &plan.release {
                     self.revoke(release, targets + 1);
                 }
             }
-            (_, _, Some(targets)) if chance.percent(10) => self.show(targets - 1),
-            (_, _, _) if chance.percent(2) => {
-                let keys = vec![format!("row {}", chance.between(1, 3))];
-                let epoch = chance.between(1, 9);
+            (_, _, Some(targets)) if random.percent(10) => self.submit_old_metadata(targets - 1),
+            (_, _, _) if random.percent(2) => {
+                let keys = vec![format!("row {}", random.between(1, 3))];
+                let epoch = random.between(1, 9);
                 let command = Command::InvalidateCache(InvalidateCache { keys, epoch });
-                self.says("invalidate", command);
+                self.submit("invalidate", command);
             }
-            (_, _, _) if chance.percent(3) => self.prune(),
-            (_, _, _) if chance.percent(3) => {
+            (_, _, _) if random.percent(3) => self.prune_journal(),
+            (_, _, _) if random.percent(3) => {
                 let propose = ProposeSnapshot {
                     epoch: None,
                     expected: None,
                     databases: Default::default(),
                 };
-                self.says("propose a snapshot", Command::ProposeSnapshot(propose));
+                self.submit("propose a snapshot", Command::ProposeSnapshot(propose));
             }
-            (_, _, _) if self.setting.strategy.hard_fork && chance.percent(10) => {
+            (_, _, _) if self.config.strategy.hard_fork && random.percent(10) => {
                 let from = self.oracle.state.head.identity_epoch;
-                self.says("advance the epoch", AdvanceEpoch { from }.into());
+                self.submit("advance the epoch", AdvanceEpoch { from }.into());
             }
             _ => {}
         }
@@ -80,13 +80,13 @@ impl World {
     /// Sometimes returns a command from a second team that shares the cluster. Each team updates
     /// its own nodes, possibly at the same time.
     fn second_team(&self) -> Option<Command> {
-        let mut chance = Random::new(self.now + 1);
+        let mut random = Random::new(self.now + 1);
         let state = &self.oracle.state;
-        let strategy = &self.setting.strategy;
-        if strategy.hard_fork || state.nodes.len() < 3 || !chance.percent(12) {
+        let strategy = &self.config.strategy;
+        if strategy.hard_fork || state.nodes.len() < 3 || !random.percent(12) {
             return None;
         }
-        let waits = |plan: &&Plan| plan.status == Status::Pending && plan.asked_nodes.is_some();
+        let waits = |plan: &&Plan| plan.status == Status::Pending && plan.requested_nodes.is_some();
         if let Some(pending) = state.plans.open().find(waits) {
             let (plan, revision) = (pending.id, None);
             return Some(Command::ExecutePlan(ExecutePlan {
@@ -106,12 +106,12 @@ impl World {
             false => free,
         };
         Some(Command::CreatePlan(Spec {
-            release: Some(self.setting.asked[0].clone()),
+            release: Some(self.config.releases[0].clone()),
             drain_ms: None,
             nodes: Some(nodes),
             // The teams may use different disruption budgets.
             strategy: Strategy {
-                max_unavailable: chance.between(1, strategy.max_unavailable.into()) as u32,
+                max_unavailable: random.between(1, strategy.max_unavailable.into()) as u32,
                 ..strategy.clone()
             },
             data: Default::default(),
@@ -150,12 +150,12 @@ impl World {
             return;
         };
         let made = if member.host.is_healthy(self.now) {
-            Ok(format!("form-{}", member.host.form))
+            Ok(format!("form-{}", member.host.data_format))
         } else {
             Err("no answer".to_owned())
         };
         if let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) {
-            let command = NoteBackup {
+            let command = RecordBackup {
                 snapshot,
                 node,
                 made,
@@ -166,7 +166,7 @@ impl World {
     }
 
     /// Prunes the journal as if it had been exported up to the newest state snapshot.
-    fn prune(&mut self) {
+    fn prune_journal(&mut self) {
         let taken = self.oracle.state.snapshots.values().rev();
         let mut chains = taken.filter_map(|snapshot| match snapshot.status {
             snapshots::Status::Committed { chain, .. } => Some(chain),
@@ -174,34 +174,34 @@ impl World {
         });
         if let Some(chain) = chains.next() {
             let command = Command::PruneJournal(PruneJournal { chain });
-            self.says("prune the journal", command);
+            self.submit("prune the journal", command);
         }
     }
 
-    fn trust(&mut self) {
+    fn trust_repository(&mut self) {
         let repository = Repository {
             url: "http://origin/releases".to_owned(),
             product: "aegis-server".to_owned(),
             root: "{}".to_owned(),
             metadata: Metadata {
-                versions: signed(3),
+                versions: metadata_versions(3),
                 ..Metadata::default()
             },
             window: None,
             cohorts: BTreeSet::new(),
         };
         let command = Command::TrustRepository(TrustRepository { repository });
-        self.says("trust a repository", command);
+        self.submit("trust a repository", command);
     }
 
     /// Submits outdated repository metadata, as from a lagging mirror or an old local copy.
-    fn show(&mut self, version: u64) {
+    fn submit_old_metadata(&mut self, version: u64) {
         let metadata = Metadata {
-            versions: signed(version),
+            versions: metadata_versions(version),
             ..Metadata::default()
         };
-        let command = Command::KeepMetadata(KeepMetadata { metadata });
-        self.says("show older metadata", command);
+        let command = Command::UpdateMetadata(UpdateMetadata { metadata });
+        self.submit("show older metadata", command);
     }
 
     fn revoke(&mut self, release: &Release, version: u64) {
@@ -210,16 +210,16 @@ impl World {
             reason: "it loses writes".to_owned(),
         };
         let metadata = Metadata {
-            versions: signed(version),
+            versions: metadata_versions(version),
             revoked: [(release.sha256, revocation)].into(),
             ..Metadata::default()
         };
-        let command = Command::KeepMetadata(KeepMetadata { metadata });
-        self.says("revoke", command);
+        let command = Command::UpdateMetadata(UpdateMetadata { metadata });
+        self.submit("revoke", command);
     }
 }
 
-const fn signed(version: u64) -> Versions {
+const fn metadata_versions(version: u64) -> Versions {
     Versions {
         root: 1,
         timestamp: version,

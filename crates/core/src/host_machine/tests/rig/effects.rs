@@ -1,12 +1,12 @@
 //! Applies each effect to the harness's model host, and asserts the effect's preconditions.
 
-use super::Rig;
+use super::Harness;
 use crate::host_machine::{
-    DataEffect, DataOutcome, Effect, Failure, FailureKind, Gave, Protection,
+    DataEffect, DataOutcome, Effect, EffectOutput, Failure, FailureKind, Protection,
 };
 
-impl Rig {
-    pub(super) fn effect(&mut self, act: Effect) -> Result<Gave, Failure> {
+impl Harness {
+    pub(super) fn apply_effect(&mut self, act: Effect) -> Result<EffectOutput, Failure> {
         match act {
             Effect::Drain { .. } => {
                 assert!(!self.ready, "readiness is off before the drain");
@@ -14,21 +14,21 @@ impl Rig {
             }
             Effect::Undrain => self.drained = false,
             Effect::Prepare { digest, .. } => {
-                self.beside = Some(digest);
+                self.prepared = Some(digest);
                 self.verified = true;
             }
-            Effect::RemovePrepared => self.beside = None,
+            Effect::RemovePrepared => self.prepared = None,
             Effect::Swap {
                 digest,
                 not_after_ms,
                 ..
             } => {
                 if not_after_ms.is_some_and(|end| self.now.ms > end) {
-                    return Err(Failure::new(FailureKind::Lapsed, "too late"));
+                    return Err(Failure::new(FailureKind::LeaseExpired, "too late"));
                 }
                 if self.installed != digest {
                     assert_eq!(
-                        self.beside,
+                        self.prepared,
                         Some(digest),
                         "the binary must be prepared before the swap"
                     );
@@ -39,7 +39,7 @@ impl Rig {
                     );
                 }
                 self.installed = digest;
-                self.beside = None;
+                self.prepared = None;
             }
             Effect::Stop { stays_down, .. } => {
                 self.stays_down = stays_down;
@@ -49,9 +49,9 @@ impl Rig {
             Effect::Start {
                 digest, copy, with, ..
             } => {
-                self.with = Some(with);
+                self.launch_config = Some(with);
                 assert_eq!(copy.is_some(), std::mem::take(&mut self.stays_down));
-                self.data_of.extend(copy.map(|copy| copy.of));
+                self.data_copies.extend(copy.map(|copy| copy.of));
                 if self.running.is_none() {
                     self.pid += 1;
                     self.starts += 1;
@@ -63,16 +63,16 @@ impl Rig {
                     "the started binary must match the requested digest"
                 );
                 let process = self.probe().process.expect("it runs");
-                return Ok(Gave::Started { process, digest });
+                return Ok(EffectOutput::Started { process, digest });
             }
-            Effect::AskPeers { .. } => return Ok(Gave::Peers(self.peers.clone())),
+            Effect::AskPeers { .. } => return Ok(EffectOutput::Peers(self.peers.clone())),
             Effect::Data(DataEffect::Protect(_)) => {
                 let protection = Protection {
                     compares: true,
                     stays_down: false,
                     holds_writes: true,
                 };
-                return Ok(Gave::Data(DataOutcome {
+                return Ok(EffectOutput::Data(DataOutcome {
                     protection,
                     ..DataOutcome::default()
                 }));
@@ -82,6 +82,6 @@ impl Rig {
             Effect::WaitDrained { .. } | Effect::Flush { .. } => {}
             Effect::BackUp { digest, .. } => self.backed_up = Some(digest),
         }
-        Ok(Gave::Nothing)
+        Ok(EffectOutput::Nothing)
     }
 }

@@ -11,12 +11,12 @@ use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::{Generation, PlanId};
 use crate::fleet::intent::{Goal, Intent, Permit, PermitKind};
-use crate::fleet::node::Answered;
-use crate::fleet::observation::{Answer, Database, Notice, Observation, Report};
-use crate::host_machine::ledger::Owner;
+use crate::fleet::node::ReportedResult;
+use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Report};
+use crate::host_machine::ledger::EffectOwner;
 use crate::host_machine::{
-    Action, Applied, Done, Effect, Failure, Gave, HealthProbe, Host, Input, Ledger, Managed, Now,
-    Process, With, advance,
+    Action, AppliedState, Effect, EffectDone, EffectOutput, Failure, HealthProbe, Host, Input,
+    LaunchConfig, Ledger, ManagerStatus, Now, Process, advance,
 };
 use crate::plans::deadlines::Deadlines;
 use crate::plans::progress::Step;
@@ -66,45 +66,45 @@ pub fn rollback(marked: bool) -> Goal {
 
 /// Whether the daemon crashes just before or just after an effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dies {
+pub enum CrashPoint {
     Before,
     After,
 }
 
 /// One host under test. Tests set the public fields to inject faults and read them to check
 /// results.
-pub struct Rig {
+pub struct Harness {
     pub host: Host,
     /// The ledger as last persisted. Only this survives a crash.
     disk: Ledger,
     pub now: Now,
-    pub applied: Applied,
+    pub applied: AppliedState,
     /// Whether the host can reach a quorum.
     pub contact: bool,
     /// The kinds of permit that the leader grants. It rejects the others.
-    pub grants: BTreeSet<PermitKind>,
+    pub allowed_permits: BTreeSet<PermitKind>,
     /// Requests for this kind of permit get no response.
     pub unanswered: Option<PermitKind>,
     pub running: Option<Digest>,
     pub serves_alone: bool,
-    pub managed: Managed,
+    pub managed: ManagerStatus,
     pub installed: Digest,
     /// The file beside the install path.
-    pub beside: Option<Digest>,
+    pub prepared: Option<Digest>,
     /// The current daemon process has verified the prepared file.
     verified: bool,
     pub pid: u32,
     /// Binaries that are unhealthy when they run.
-    pub sick: BTreeSet<Digest>,
+    pub unhealthy: BTreeSet<Digest>,
     pub ready: bool,
     pub drained: bool,
     pub peers: BTreeMap<String, Option<u64>>,
     /// Peers no longer see this node.
-    pub unseen: bool,
+    pub unseen_by_peers: bool,
     /// Failures to inject, by effect name. Each is used once.
     pub failures: Vec<(&'static str, Failure)>,
     /// Crashes the daemon once, at the named effect.
-    pub dies: Option<(&'static str, Dies)>,
+    pub crash_at: Option<(&'static str, CrashPoint)>,
     /// Every binary becomes healthy when this effect runs.
     pub heals_at: Option<&'static str>,
     /// The supervisor starts the installed binary just before this effect, once.
@@ -113,31 +113,31 @@ pub struct Rig {
     held_name: Option<&'static str>,
     held: Option<(u64, Effect)>,
     /// The built-in supervisor manages the database.
-    pub kept: bool,
+    pub supervised: bool,
     /// Freezes the host for this many milliseconds before the named effect, once.
     pub freeze_ms_before: Option<(&'static str, u64)>,
     /// The names of the effects that ran, in order.
-    pub acts: Vec<&'static str>,
+    pub effects: Vec<&'static str>,
     pub reports: Vec<Report>,
     pub starts: u32,
     pub backed_up: Option<Digest>,
     /// The binaries whose data was copied between a stop and a start.
-    pub data_of: Vec<Digest>,
+    pub data_copies: Vec<Digest>,
     stays_down: bool,
     /// New intents belong to a restart plan.
     pub restart: bool,
     /// The launch configuration of the latest start.
-    pub with: Option<With>,
+    pub launch_config: Option<LaunchConfig>,
     /// Binaries that were saved outside any work.
-    pub copied: Vec<Digest>,
-    pub asked: Vec<Permit>,
+    pub saved_binaries: Vec<Digest>,
+    pub permit_requests: Vec<Permit>,
     /// The sequence number and time of every proposed report.
     pub proposed: Vec<(u64, u64)>,
     /// The IDs of the effects that the machine cancelled.
     pub cancelled: Vec<u64>,
 }
 
-impl Rig {
+impl Harness {
     /// Creates a host whose database is healthy on the old binary.
     pub fn new() -> Self {
         let ledger = Ledger::new("node-1".parse().expect("a good name"));
@@ -148,7 +148,7 @@ impl Rig {
                 boot: Digest::of(b"boot"),
                 ms: 1_000_000,
             },
-            applied: Applied {
+            applied: AppliedState {
                 generation: Generation::default(),
                 intent: None,
                 live: true,
@@ -161,43 +161,43 @@ impl Rig {
                 drain_over: false,
             },
             contact: true,
-            grants: BTreeSet::from([PermitKind::Drain, PermitKind::Restart]),
+            allowed_permits: BTreeSet::from([PermitKind::Drain, PermitKind::Restart]),
             unanswered: None,
             running: Some(old().digest),
             serves_alone: false,
-            managed: Managed::default(),
+            managed: ManagerStatus::default(),
             installed: old().digest,
-            beside: None,
+            prepared: None,
             verified: false,
             pid: 1,
-            sick: BTreeSet::new(),
+            unhealthy: BTreeSet::new(),
             ready: true,
             drained: false,
             peers: BTreeMap::from([("node-2".to_owned(), Some(0))]),
-            unseen: false,
+            unseen_by_peers: false,
             failures: Vec::new(),
-            dies: None,
+            crash_at: None,
             heals_at: None,
             revives_before: None,
             held_name: None,
             held: None,
-            kept: true,
+            supervised: true,
             freeze_ms_before: None,
-            acts: Vec::new(),
+            effects: Vec::new(),
             reports: Vec::new(),
             starts: 0,
             backed_up: None,
-            data_of: Vec::new(),
+            data_copies: Vec::new(),
             stays_down: false,
             restart: false,
-            with: None,
-            copied: Vec::new(),
-            asked: Vec::new(),
+            launch_config: None,
+            saved_binaries: Vec::new(),
+            permit_requests: Vec::new(),
             proposed: Vec::new(),
             cancelled: Vec::new(),
         };
-        rig.tell(Input::Restarted);
-        rig.pass(1_000);
+        rig.send(Input::Restarted);
+        rig.run_for(1_000);
         rig
     }
 
@@ -215,13 +215,13 @@ impl Rig {
     }
 
     /// Commits a new generation and delivers it to the machine.
-    pub fn intend(&mut self, goal: Goal) {
-        self.give(goal);
-        self.tell(Input::Applied(self.applied.clone()));
+    pub fn apply_intent(&mut self, goal: Goal) {
+        self.commit_intent(goal);
+        self.send(Input::AppliedState(self.applied.clone()));
     }
 
     /// Commits a new generation without delivering it yet.
-    pub fn give(&mut self, goal: Goal) {
+    pub fn commit_intent(&mut self, goal: Goal) {
         self.applied.generation = self.applied.generation.next();
         self.applied.answered = None;
         self.applied.open.clear();
@@ -241,7 +241,7 @@ impl Rig {
 
     pub fn probe(&self) -> HealthProbe {
         let digest = self.running;
-        let healthy = digest.is_some_and(|digest| !self.sick.contains(&digest));
+        let healthy = digest.is_some_and(|digest| !self.unhealthy.contains(&digest));
         let version = [old(), new()]
             .into_iter()
             .find(|binary| Some(binary.digest) == digest)
@@ -255,12 +255,12 @@ impl Rig {
                 healthy,
                 drained: self.drained,
             },
-            answers: healthy,
-            unseen: None,
+            reports_healthy: healthy,
+            process_error: None,
             process: digest.map(|_| Process {
                 pid: self.pid,
                 started: u64::from(self.pid),
-                kept: self.kept,
+                supervised: self.supervised,
             }),
             detail: None,
             serves_alone: self.serves_alone,
@@ -269,29 +269,29 @@ impl Rig {
     }
 
     /// Advances time in steps of 250 ms, and sends the driver's periodic inputs at each step.
-    pub fn pass(&mut self, ms: u64) {
+    pub fn run_for(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(250) {
             self.now.ms += 250;
             for seen in self.peers.values_mut().flatten() {
-                *seen += u64::from(self.running.is_some() && !self.unseen);
+                *seen += u64::from(self.running.is_some() && !self.unseen_by_peers);
             }
             if self.contact {
                 let at_ms = self.now.ms;
-                self.tell(Input::Contact { at_ms });
+                self.send(Input::Contact { at_ms });
             }
-            self.tell(Input::Applied(self.applied.clone()));
-            self.tell(Input::HealthProbe(self.probe()));
-            self.tell(Input::Tick);
+            self.send(Input::AppliedState(self.applied.clone()));
+            self.send(Input::HealthProbe(self.probe()));
+            self.send(Input::Tick);
         }
     }
 
     /// Runs until the log has the answer to the newest generation, and returns it.
-    pub fn finish(&mut self) -> Answer {
+    pub fn finish(&mut self) -> IntentResult {
         for _ in 0..2_000 {
             if let Some(answered) = &self.applied.answered {
                 return answered.answer.clone();
             }
-            self.pass(250);
+            self.run_for(250);
         }
         panic!("no answer: {:?}", self.host);
     }
@@ -308,11 +308,11 @@ impl Rig {
         let text = serde_json::to_string(&self.disk).expect("a ledger is written");
         self.host = Host::new(serde_json::from_str(&text).expect("a ledger is read"));
         self.verified = false;
-        self.tell(Input::Restarted);
+        self.send(Input::Restarted);
     }
 
     /// Passes one input to `advance` and performs the resulting actions.
-    pub fn tell(&mut self, input: Input) {
+    pub fn send(&mut self, input: Input) {
         let before = self.host.ledger.clone();
         let actions = advance(&mut self.host, input, self.now);
         let mut changed = self.host.ledger.clone();
@@ -330,13 +330,13 @@ impl Rig {
                 Action::SetReady(ready) => self.ready = ready,
                 Action::HealthProbe => {
                     self.now.ms += 1;
-                    self.tell(Input::HealthProbe(self.probe()));
+                    self.send(Input::HealthProbe(self.probe()));
                 }
-                Action::Propose(observation) => self.apply(observation),
-                Action::Ask(permit) => self.permit(permit),
+                Action::Propose(observation) => self.apply_report(observation),
+                Action::RequestPermit(permit) => self.handle_permit_request(permit),
                 Action::Cancel { id } => self.cancelled.push(id),
-                Action::Run { id, act } => {
-                    if !self.execute(id, act) {
+                Action::Run { id, effect } => {
+                    if !self.execute(id, effect) {
                         return;
                     }
                 }
@@ -344,7 +344,7 @@ impl Rig {
         }
     }
 
-    fn apply(&mut self, observation: Observation) {
+    fn apply_report(&mut self, observation: Observation) {
         self.proposed.push((observation.sequence, self.now.ms));
         let reachable = self.contact && observation.sequence > self.applied.sequence;
         if !reachable || observation.generation != self.applied.generation {
@@ -358,7 +358,7 @@ impl Rig {
                 "the node must be ready before an uncommitted result is reported"
             );
             self.applied.open.clear();
-            self.applied.answered = Some(Answered {
+            self.applied.answered = Some(ReportedResult {
                 answer: answer.clone(),
                 acted: *acted,
             });
@@ -366,50 +366,52 @@ impl Rig {
         self.reports.push(observation.report);
     }
 
-    fn permit(&mut self, permit: Permit) {
-        self.asked.push(permit.clone());
+    fn handle_permit_request(&mut self, permit: Permit) {
+        self.permit_requests.push(permit.clone());
         if !self.contact || self.unanswered == Some(permit.kind) {
             return;
         }
-        if self.grants.contains(&permit.kind) && permit.generation == self.applied.generation {
+        if self.allowed_permits.contains(&permit.kind)
+            && permit.generation == self.applied.generation
+        {
             self.applied.open.push(permit);
-            self.tell(Input::Applied(self.applied.clone()));
+            self.send(Input::AppliedState(self.applied.clone()));
         } else {
             let reason = "gates are shut".to_owned();
-            self.tell(Input::PermitRefused { permit, reason });
+            self.send(Input::PermitRefused { permit, reason });
         }
     }
 
     /// Runs an effect, with any injected fault. Returns false if the daemon crashed.
-    fn execute(&mut self, id: u64, act: Effect) -> bool {
+    fn execute(&mut self, id: u64, effect: Effect) -> bool {
         // Saving the running binary is background cleanup, so it is recorded separately and never
         // fails.
-        if let Effect::BackUp { digest, .. } = act
-            && let Some(flight) = &self.host.ledger.flight
-            && flight.owner == Owner::Tidying
+        if let Effect::BackUp { digest, .. } = effect
+            && let Some(flight) = &self.host.ledger.in_flight
+            && flight.owner == EffectOwner::Cleanup
         {
-            self.copied.push(digest);
-            let result = Ok(Gave::Nothing);
-            self.tell(Input::Done(Done { id, result }));
+            self.saved_binaries.push(digest);
+            let result = Ok(EffectOutput::Nothing);
+            self.send(Input::EffectDone(EffectDone { id, result }));
             return true;
         }
-        let name = act.name();
-        if self.dies == Some((name, Dies::Before)) {
-            self.dies = None;
+        let name = effect.name();
+        if self.crash_at == Some((name, CrashPoint::Before)) {
+            self.crash_at = None;
             self.crash();
             return false;
         }
         if let Some((_, ms)) = self.freeze_ms_before.take_if(|(at, _)| *at == name) {
             self.now.ms += ms;
         }
-        self.acts.push(name);
+        self.effects.push(name);
         if self.held_name == Some(name) {
             self.held_name = None;
-            self.held = Some((id, act));
+            self.held = Some((id, effect));
             return true;
         }
         if self.heals_at == Some(name) {
-            self.sick.clear();
+            self.unhealthy.clear();
         }
         if self.revives_before.take_if(|at| *at == name).is_some() {
             self.running.get_or_insert(self.installed);
@@ -417,15 +419,15 @@ impl Rig {
         let planned = self.failures.iter().position(|(at, _)| *at == name);
         let result = match planned {
             Some(at) => Err(self.failures.remove(at).1),
-            None => self.effect(act),
+            None => self.apply_effect(effect),
         };
-        if self.dies == Some((name, Dies::After)) {
-            self.dies = None;
+        if self.crash_at == Some((name, CrashPoint::After)) {
+            self.crash_at = None;
             self.crash();
             return false;
         }
         self.now.ms += 5;
-        self.tell(Input::Done(Done { id, result }));
+        self.send(Input::EffectDone(EffectDone { id, result }));
         true
     }
 
@@ -435,13 +437,13 @@ impl Rig {
     }
 
     pub fn release(&mut self) {
-        if let Some((id, act)) = self.held.take() {
-            let result = self.effect(act);
-            self.tell(Input::Done(Done { id, result }));
+        if let Some((id, effect)) = self.held.take() {
+            let result = self.apply_effect(effect);
+            self.send(Input::EffectDone(EffectDone { id, result }));
         }
     }
 
-    pub fn entered(&self) -> Vec<Step> {
+    pub fn entered_steps(&self) -> Vec<Step> {
         let steps = self.reports.iter().filter_map(|report| match report {
             Report::Entered(step) => Some(*step),
             _ => None,
@@ -459,7 +461,7 @@ impl Rig {
 
     /// Asserts that the node is in rotation, runs the installed binary and has no prepared file.
     pub fn assert_clean(&self) {
-        assert_eq!(self.beside, None);
+        assert_eq!(self.prepared, None);
         assert!(
             self.ready && !self.drained,
             "the node should be in rotation"

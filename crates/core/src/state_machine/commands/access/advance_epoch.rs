@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -19,8 +19,8 @@ pub struct AdvanceEpoch {
 }
 
 impl Apply for AdvanceEpoch {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {

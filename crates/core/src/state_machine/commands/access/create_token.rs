@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::access::principal::{Principal, Role};
-use crate::access::token::{Act, Permission, Token};
+use crate::access::token::{Permission, Token, TokenEvent};
 use crate::base::base64::Base64;
 use crate::base::digest::Digest;
-use crate::base::limits::{OBJECTION_MAX, TOKENS_MAX};
+use crate::base::limits::{ADMIN_UNDO_WINDOW, TOKENS_MAX};
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -25,8 +25,8 @@ pub struct CreateToken {
 }
 
 impl Apply for CreateToken {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -43,12 +43,14 @@ impl Apply for CreateToken {
         } = self;
         let now = state.head.clock.wall_ms;
         // The ID of an expired or revoked token can be reused.
-        let known = state.tokens.get(id);
-        if known.is_some_and(|known| known.is_valid_at(now)) {
+        let existing = state.tokens.get(id);
+        if existing.is_some_and(|existing| existing.is_valid_at(now)) {
             return Err(Refusal::TokenExists { id: id.clone() });
         }
-        known.map_or(Ok(()), |known| check_taken_over(state, context, known))?;
-        let dead = room(state, now)?;
+        existing.map_or(Ok(()), |existing| {
+            check_no_takeover(state, context, existing)
+        })?;
+        let dead = tokens_to_evict(state, now)?;
         for id in dead {
             state.tokens.remove(&id);
         }
@@ -59,7 +61,7 @@ impl Apply for CreateToken {
             grants: *grants,
             expires_wall_ms,
             revoked: false,
-            made: Some(Act {
+            made: Some(TokenEvent {
                 by: state.name_of(context.actor),
                 wall_ms: now,
             }),
@@ -84,20 +86,20 @@ impl Apply for CreateToken {
 ///
 /// Otherwise an administrator who is about to be replaced could take over the tokens of the
 /// successor and the approvers, and `ReplaceAdmin` would have nothing left to restore. The
-/// protection lasts until the token expires, or until `OBJECTION_MAX` after its revocation.
-pub fn check_taken_over(
+/// protection lasts until the token expires, or until `ADMIN_UNDO_WINDOW` after its revocation.
+pub fn check_no_takeover(
     state: &State,
     context: &Context<'_>,
     token: &Token,
 ) -> Result<(), Refusal> {
     let now = state.head.clock.wall_ms;
-    let has_a_say = token.key.is_some() || token.grants == Permission::Role(Role::Admin);
-    let is_over = |ended: &Act| ended.wall_ms.saturating_add(OBJECTION_MAX.0) <= now;
+    let is_privileged = token.key.is_some() || token.grants == Permission::Role(Role::Admin);
+    let is_over = |ended: &TokenEvent| ended.wall_ms.saturating_add(ADMIN_UNDO_WINDOW.0) <= now;
     // A token that is revoked but has no `ended` record was revoked by `ReplaceAdmin`.
     let is_gone =
         token.expires_wall_ms <= now || (token.revoked && token.ended.as_ref().is_none_or(is_over));
     match context.actor {
-        Principal::Token { id, .. } if *id != token.id && has_a_say && !is_gone => {
+        Principal::Token { id, .. } if *id != token.id && is_privileged && !is_gone => {
             let id = token.id.clone();
             Err(Refusal::TokenOfAnother { id })
         }
@@ -109,7 +111,7 @@ pub fn check_taken_over(
 ///
 /// Invalid join tokens are always deleted. Other revoked or expired tokens stay listed until the
 /// table is full.
-fn room(state: &State, now: u64) -> Result<Vec<String>, Refusal> {
+fn tokens_to_evict(state: &State, now: u64) -> Result<Vec<String>, Refusal> {
     let dead = |which: fn(&Token) -> bool| -> Vec<String> {
         let found = state.tokens.values();
         let found = found.filter(|token| which(token) && !token.is_valid_at(now));

@@ -5,7 +5,7 @@
 //!
 //! The outgoing administrator has full rights until then, and could block the replacement by
 //! revoking a signer or the successor, or by creating more approvers. The command therefore ignores
-//! and undoes the token changes of the last `OBJECTION_MAX` that were made by that administrator,
+//! and undoes the token changes of the last `ADMIN_UNDO_WINDOW` that were made by that administrator,
 //! or by tokens that they created in that time.
 
 use std::collections::BTreeSet;
@@ -14,14 +14,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::principal::Role;
 use crate::access::replacement::{Replacement, statement};
-use crate::access::token::{Act, Permission, Token};
+use crate::access::token::{Permission, Token, TokenEvent};
 use crate::base::base64::Base64;
-use crate::base::limits::OBJECTION_MAX;
+use crate::base::limits::ADMIN_UNDO_WINDOW;
 use crate::base::numbers::majority;
 use crate::journal::fact::Fact;
-use crate::releases::certificate::is_by;
+use crate::releases::certificate::verify_signature;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -42,51 +42,54 @@ pub struct ReplaceAdmin {
 
 /// The outgoing administrator's token, and every token recently created by it, directly or
 /// indirectly.
-struct Line {
+struct TokenLineage {
     ids: BTreeSet<String>,
     now: u64,
 }
 
-impl Line {
+impl TokenLineage {
     /// `now` is the wall time at which the replacement was submitted. Every change after that also
     /// counts as recent.
     fn of(state: &State, old: &str, now: u64) -> Self {
-        let mut line = Self {
+        let mut lineage = Self {
             ids: BTreeSet::from([old.to_owned()]),
             now,
         };
         loop {
-            let theirs = state.tokens.values().filter(|token| line.did(&token.made));
-            let ids: BTreeSet<String> = theirs.map(|token| token.id.clone()).collect();
-            let before = line.ids.len();
-            line.ids.extend(ids);
-            if line.ids.len() == before {
-                return line;
+            let created = state
+                .tokens
+                .values()
+                .filter(|token| lineage.made_change(&token.made));
+            let ids: BTreeSet<String> = created.map(|token| token.id.clone()).collect();
+            let before = lineage.ids.len();
+            lineage.ids.extend(ids);
+            if lineage.ids.len() == before {
+                return lineage;
             }
         }
     }
 
     /// Returns whether a token of this lineage made the change recently.
-    fn did(&self, act: &Option<Act>) -> bool {
-        let Some(Act { by, wall_ms }) = act else {
+    fn made_change(&self, act: &Option<TokenEvent>) -> bool {
+        let Some(TokenEvent { by, wall_ms }) = act else {
             return false;
         };
-        let is_theirs = by
+        let is_in_lineage = by
             .strip_prefix("token ")
             .is_some_and(|id| self.ids.contains(id));
-        is_theirs && self.now < wall_ms.saturating_add(OBJECTION_MAX.0)
+        is_in_lineage && self.now < wall_ms.saturating_add(ADMIN_UNDO_WINDOW.0)
     }
 
     /// Returns whether the token would be valid without this lineage's recent changes.
-    fn stands(&self, token: &Token) -> bool {
-        let is_ended = token.revoked && !self.did(&token.ended);
+    fn is_valid_without_changes(&self, token: &Token) -> bool {
+        let is_ended = token.revoked && !self.made_change(&token.ended);
         !self.ids.contains(&token.id) && !is_ended && self.now < token.expires_wall_ms
     }
 }
 
 impl Apply for ReplaceAdmin {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -95,18 +98,19 @@ impl Apply for ReplaceAdmin {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { old, new, .. } = self;
-        let line = Line::of(state, old, state.head.clock.wall_ms);
+        let lineage = TokenLineage::of(state, old, state.head.clock.wall_ms);
         let admin = |id: &String| {
             let token = state.tokens.get(id);
             token.filter(|token| token.grants == Permission::Role(Role::Admin))
         };
-        let goes = admin(old).filter(|token| token.is_valid_at(line.now));
-        let goes = goes.ok_or_else(|| Refusal::NoAdmin { id: old.clone() })?;
-        if !admin(new).is_some_and(|token| line.stands(token)) {
+        let outgoing = admin(old).filter(|token| token.is_valid_at(lineage.now));
+        let outgoing = outgoing.ok_or_else(|| Refusal::NoAdmin { id: old.clone() })?;
+        if !admin(new).is_some_and(|token| lineage.is_valid_without_changes(token)) {
             return Err(Refusal::NoAdmin { id: new.clone() });
         }
         let tokens = state.tokens.values();
-        let others = tokens.filter(|token| line.stands(token) && token.key != goes.key);
+        let others = tokens
+            .filter(|token| lineage.is_valid_without_changes(token) && token.key != outgoing.key);
         let keys: BTreeSet<&Base64> = others.filter_map(|token| token.key.as_ref()).collect();
         let (needed, signed) = (majority(keys.len()), self.signed_by(state, &keys)?);
         if signed.len() < needed {
@@ -143,7 +147,7 @@ impl Apply for ReplaceAdmin {
             old: old.clone(),
             new: new.clone(),
             epoch: epoch.unwrap_or(state.head.identity_epoch),
-            wall_ms: line.now,
+            wall_ms: lineage.now,
         });
         Ok(Reply::Done)
     }
@@ -162,14 +166,14 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
         wall_ms,
     } in due
     {
-        let line = Line::of(state, &old, wall_ms);
+        let lineage = TokenLineage::of(state, &old, wall_ms);
         let mut undone = Vec::new();
         for token in state.tokens.values_mut() {
             let id = token.id.clone();
-            if line.ids.contains(&id) {
+            if lineage.ids.contains(&id) {
                 token.revoked = true;
                 undone.extend((id != old).then_some(Fact::TokenRevoked { id }));
-            } else if token.revoked && line.did(&token.ended) {
+            } else if token.revoked && lineage.made_change(&token.ended) {
                 (token.revoked, token.ended) = (false, None);
                 undone.push(Fact::TokenRestored { id });
             }
@@ -191,7 +195,8 @@ impl ReplaceAdmin {
         let message = statement(&cluster.id, &self.old, &self.new, replaced, self.at_epoch);
         let signed = |key: &&&Base64| {
             let mut signatures = self.signatures.iter();
-            signatures.any(|one| is_by(key.as_bytes(), message.as_bytes(), one.as_bytes()))
+            signatures
+                .any(|one| verify_signature(key.as_bytes(), message.as_bytes(), one.as_bytes()))
         };
         Ok(keys.iter().filter(signed).copied().collect())
     }

@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::access::principal::Role;
-use crate::access::token::{Act, Permission};
+use crate::access::token::{Permission, TokenEvent};
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -17,8 +17,8 @@ pub struct RevokeToken {
 }
 
 impl Apply for RevokeToken {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> commands::Class {
@@ -27,7 +27,7 @@ impl Apply for RevokeToken {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let id = &self.id;
-        let ended = Act {
+        let ended = TokenEvent {
             by: state.name_of(context.actor),
             wall_ms: state.head.clock.wall_ms,
         };

@@ -3,12 +3,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::create_token::check_taken_over;
-use crate::access::token::{Act, Permission};
+use super::create_token::check_no_takeover;
+use crate::access::token::{Permission, TokenEvent};
 use crate::base::digest::Digest;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -20,8 +20,8 @@ pub struct RotateToken {
 }
 
 impl Apply for RotateToken {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -37,14 +37,14 @@ impl Apply for RotateToken {
         if token.revoked || token.grants == Permission::Join {
             return Err(Refusal::NotRotated { id });
         }
-        check_taken_over(state, context, token)?;
+        check_no_takeover(state, context, token)?;
         let mut token = token.clone();
         (token.hash, token.expires_wall_ms) = (self.hash, wall_ms.saturating_add(self.ttl_ms));
         // Another actor who rotates the token learns the secret and could impersonate the holder,
         // so `ReplaceAdmin` must treat that actor as its creator. The holder's own rotation keeps
         // the creator, or it could be used to hide one.
         if by != format!("token {id}") {
-            token.made = Some(Act { by, wall_ms });
+            token.made = Some(TokenEvent { by, wall_ms });
         }
         state.tokens.insert(token);
         context.facts.push(Fact::TokenRotated { id: id.clone() });

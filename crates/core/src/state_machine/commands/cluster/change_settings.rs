@@ -10,7 +10,7 @@ use crate::plans::origins::Origins;
 use crate::plans::source;
 use crate::state_machine::apply::Context;
 use crate::state_machine::approvals;
-use crate::state_machine::commands::{Apply, Class, Settings, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer, Settings};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -27,8 +27,8 @@ pub struct ChangeSettings {
 }
 
 impl Apply for ChangeSettings {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -43,33 +43,35 @@ impl Apply for ChangeSettings {
             approvals,
             snapshot_every,
         } = self;
-        let found = approvals::approvers(state);
+        let found = approvals::count_approvers(state);
         if let Some(needed) = approvals.filter(|needed| *needed > found) {
             return Err(Refusal::TooFewApprovers { needed, found });
         }
         let cluster = state.head.cluster.as_mut().ok_or(Refusal::NotFormed)?;
-        let known = &cluster.settings;
+        let current = &cluster.settings;
         let changed = Settings {
-            url_allow: url_allow.clone().unwrap_or_else(|| known.url_allow.clone()),
+            url_allow: url_allow
+                .clone()
+                .unwrap_or_else(|| current.url_allow.clone()),
             release_source: match release_source {
                 Some(source) => Some(source.clone()).filter(|source| !source.is_empty()),
-                None => known.release_source.clone(),
+                None => current.release_source.clone(),
             },
-            quorum_loss_grace_ms: known.quorum_loss_grace_ms,
-            voters_max: voters_max.unwrap_or(known.voters_max),
-            approvals: approvals.unwrap_or(known.approvals),
-            snapshot_every: snapshot_every.unwrap_or(known.snapshot_every),
+            quorum_loss_grace_ms: current.quorum_loss_grace_ms,
+            voters_max: voters_max.unwrap_or(current.voters_max),
+            approvals: approvals.unwrap_or(current.approvals),
+            snapshot_every: snapshot_every.unwrap_or(current.snapshot_every),
         };
-        let judged = Origins::parse(&changed.url_allow).and_then(|origins| {
+        let validated = Origins::parse(&changed.url_allow).and_then(|origins| {
             let source = changed.release_source.as_ref();
             source.map_or(Ok(()), |source| source::check(source, &origins))
         });
-        judged.map_err(|refused| Refusal::UrlNotAllowed {
+        validated.map_err(|refused| Refusal::UrlNotAllowed {
             url: refused.url,
             why: refused.why,
-            allowed: known.url_allow.clone(),
+            allowed: current.url_allow.clone(),
         })?;
-        if changed == *known {
+        if changed == *current {
             return Ok(Reply::Unchanged);
         }
         cluster.settings = changed.clone();

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Change, Who};
+use crate::state_machine::commands::{Apply, Change, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -18,11 +18,11 @@ pub struct CloseMembership {
 }
 
 impl Apply for CloseMembership {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
-    fn is_carried(&self) -> bool {
+    fn is_forwardable(&self) -> bool {
         false
     }
 

@@ -9,8 +9,8 @@ use crate::journal::fact::Fact;
 use crate::plans::plan::{Plan, Status};
 use crate::plans::strategy::OnHandoffFailure;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::move_plan;
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::transition_plan;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -20,15 +20,15 @@ use crate::state_machine::state::{Reply, State};
 /// there is no target. Plans with `OnHandoffFailure::Pause` then pause, and the others update the
 /// leader's node without a transfer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FailHandoff {
+pub struct RecordHandoffFailure {
     /// The member that was to become leader, or `None` if no member was eligible.
     pub target: Option<MemberId>,
     pub reason: String,
 }
 
-impl Apply for FailHandoff {
-    fn who(&self) -> Who<'_> {
-        Who::Leader
+impl Apply for RecordHandoffFailure {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -49,7 +49,7 @@ impl Apply for FailHandoff {
             let text = state.stored_text();
             let pausing = state.live_plans().filter(pauses).map(|plan| plan.id);
             for id in pausing.collect::<Vec<_>>() {
-                move_plan(state, context, id, |plan| {
+                transition_plan(state, context, id, |plan| {
                     let quorum_lost = false;
                     plan.pause(quorum_lost)?;
                     plan.detail = Some(text.handoff_failed());

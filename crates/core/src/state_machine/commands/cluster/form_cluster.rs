@@ -12,8 +12,8 @@ use crate::base::limits::{QUORUM_LOSS_GRACE, SNAPSHOT_EVERY, TOKEN_TTL, VOTERS_M
 use crate::base::version;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::new_node::{Newcomer, insert_node};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::new_node::{NewNode, insert_node};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Cluster, Reply, State};
 
@@ -42,11 +42,11 @@ pub struct FormCluster {
 }
 
 impl Apply for FormCluster {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
-    fn is_carried(&self) -> bool {
+    fn is_forwardable(&self) -> bool {
         false
     }
 
@@ -75,7 +75,7 @@ impl Apply for FormCluster {
             settings: settings.clone(),
         });
         state.head.next_member = member.0.saturating_add(1);
-        let newcomer = Newcomer {
+        let newcomer = NewNode {
             address,
             api,
             peer,

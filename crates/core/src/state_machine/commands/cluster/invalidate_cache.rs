@@ -1,16 +1,16 @@
 //! Invalidates cached values by raising the minimum cache epoch (the floor) of their keys. No
 //! member serves a value from before its key's floor (I20).
 //!
-//! If more than `FLOORS_MAX` keys have their own floor, the oldest are merged into the global
+//! If more than `CACHE_FLOORS_MAX` keys have their own floor, the oldest are merged into the global
 //! floor. That invalidates more values than requested, but never serves a stale one.
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::limits::FLOORS_MAX;
-use crate::cache::Floor;
+use crate::base::limits::CACHE_FLOORS_MAX;
+use crate::cache::CacheFloor;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -22,8 +22,8 @@ pub struct InvalidateCache {
 }
 
 impl Apply for InvalidateCache {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -35,16 +35,16 @@ impl Apply for InvalidateCache {
             return Ok(Reply::Unchanged);
         }
         if is_all {
-            raise(state, epoch);
+            raise_global_floor(state, epoch);
         }
         for key in keys.clone() {
-            state.floors.insert(Floor { key, epoch });
+            state.floors.insert(CacheFloor { key, epoch });
         }
-        if state.floors.len() > FLOORS_MAX {
+        if state.floors.len() > CACHE_FLOORS_MAX {
             let mut epochs: Vec<u64> = state.floors.values().map(|floor| floor.epoch).collect();
             epochs.sort_unstable();
-            let excess = epochs.len() - FLOORS_MAX;
-            raise(state, epochs.get(excess).copied().unwrap_or(epoch));
+            let excess = epochs.len() - CACHE_FLOORS_MAX;
+            raise_global_floor(state, epochs.get(excess).copied().unwrap_or(epoch));
         }
         state.head.invalidated = context.position.index;
         context.facts.push(Fact::CacheInvalidated { keys, epoch });
@@ -53,7 +53,7 @@ impl Apply for InvalidateCache {
 }
 
 /// Raises the floor of all keys, and deletes the per-key floors that it covers.
-fn raise(state: &mut State, epoch: u64) {
+fn raise_global_floor(state: &mut State, epoch: u64) {
     state.head.cache_floor = state.head.cache_floor.max(epoch);
     let common = state.head.cache_floor;
     state.floors.retain(|floor| floor.epoch > common);

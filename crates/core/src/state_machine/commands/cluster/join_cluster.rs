@@ -3,14 +3,14 @@
 use serde::{Deserialize, Serialize};
 
 use super::move_node;
-use crate::access::token::{Permission, SPENT, Token};
+use crate::access::token::{Permission, SPENT_PREFIX, Token};
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName};
 use crate::base::limits::NODES_MAX;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::new_node::{Newcomer, insert_node};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::new_node::{NewNode, insert_node};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -35,8 +35,8 @@ pub struct JoinCluster {
 }
 
 impl Apply for JoinCluster {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -50,20 +50,20 @@ impl Apply for JoinCluster {
         };
         // A spent token is bound to the nonce and node name, so that another host cannot claim this
         // member ID with a fake retry.
-        let spent = format!("{SPENT}{}/{}", self.nonce, self.node);
-        let mine = |token: &Token| token.hash == self.token;
-        if state.tokens.get(&spent).is_some_and(mine)
+        let spent = format!("{SPENT_PREFIX}{}/{}", self.nonce, self.node);
+        let is_same_token = |token: &Token| token.hash == self.token;
+        if state.tokens.get(&spent).is_some_and(is_same_token)
             && let Some(node) = state.nodes.get(&self.node)
         {
             return Ok(joined(node.member));
         }
-        let id = unspent(state, self).ok_or(Refusal::BadJoinToken)?;
+        let id = find_unused_token(state, self).ok_or(Refusal::BadJoinToken)?;
         if state.nodes.contains_key(&self.node) {
             return Err(Refusal::NameTaken {
                 node: self.node.clone(),
             });
         }
-        move_node::free(state, &self.node, &self.address, &self.peer)?;
+        move_node::check_addresses_unused(state, &self.node, &self.address, &self.peer)?;
         if state.nodes.len() >= NODES_MAX {
             return Err(Refusal::TooManyNodes { limit: NODES_MAX });
         }
@@ -85,7 +85,7 @@ impl Apply for JoinCluster {
             state,
             node,
             member,
-            &Newcomer {
+            &NewNode {
                 address,
                 api,
                 peer,
@@ -107,9 +107,9 @@ impl Apply for JoinCluster {
 }
 
 /// Returns the ID of the host's join token, if the token is valid and unused.
-fn unspent(state: &State, joiner: &JoinCluster) -> Option<String> {
+fn find_unused_token(state: &State, joiner: &JoinCluster) -> Option<String> {
     let now = state.head.clock.wall_ms;
-    let good = |token: &&Token| {
+    let is_usable = |token: &&Token| {
         token.hash == joiner.token
             && token.grants == Permission::Join
             && token.is_valid_at(now)
@@ -118,6 +118,6 @@ fn unspent(state: &State, joiner: &JoinCluster) -> Option<String> {
     state
         .tokens
         .values()
-        .find(good)
+        .find(is_usable)
         .map(|token| token.id.clone())
 }

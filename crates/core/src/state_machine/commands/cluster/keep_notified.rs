@@ -4,19 +4,19 @@
 use serde::{Deserialize, Serialize};
 
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeepNotified {
+pub struct RecordNotified {
     /// The log index, and the ordinal of the record within that entry.
     pub place: (u64, u32),
 }
 
-impl Apply for KeepNotified {
-    fn who(&self) -> Who<'_> {
-        Who::Leader
+impl Apply for RecordNotified {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
     }
 
     fn apply(&self, state: &mut State, _context: &mut Context<'_>) -> Result<Reply, Refusal> {

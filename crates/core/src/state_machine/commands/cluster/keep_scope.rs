@@ -5,20 +5,20 @@ use serde::{Deserialize, Serialize};
 use crate::journal::fact::Fact;
 use crate::scopes::Scope;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
 /// Replaces any scope with the same name. The new scope also applies to plans that are already
 /// pending.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeepScope {
+pub struct PutScope {
     pub scope: Scope,
 }
 
-impl Apply for KeepScope {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+impl Apply for PutScope {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {

@@ -5,21 +5,21 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::NodeName;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MoveNode {
+pub struct UpdateAddresses {
     pub node: NodeName,
     pub address: String,
     pub api: String,
     pub peer: String,
 }
 
-impl Apply for MoveNode {
-    fn who(&self) -> Who<'_> {
-        Who::Host(&self.node)
+impl Apply for UpdateAddresses {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Host(&self.node)
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -29,7 +29,7 @@ impl Apply for MoveNode {
             api,
             peer,
         } = self;
-        free(state, name, address, peer)?;
+        check_addresses_unused(state, name, address, peer)?;
         let node = state.node(name)?;
         if (&node.address, &node.api, &node.peer) == (address, api, peer) {
             return Ok(Reply::Unchanged);
@@ -51,7 +51,12 @@ impl Apply for MoveNode {
 ///
 /// Two nodes with one address would count one database twice, so the loss of a host could go
 /// unnoticed.
-pub fn free(state: &State, name: &NodeName, address: &str, peer: &str) -> Result<(), Refusal> {
+pub fn check_addresses_unused(
+    state: &State,
+    name: &NodeName,
+    address: &str,
+    peer: &str,
+) -> Result<(), Refusal> {
     let others = || state.nodes.values().filter(|node| node.name != *name);
     let taken = [
         (others().find(|node| node.address == address), address),

@@ -10,7 +10,7 @@ use crate::base::numbers::majority;
 use crate::fleet::node::Node;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -20,11 +20,11 @@ pub struct OpenMembership {
 }
 
 impl Apply for OpenMembership {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
-    fn is_carried(&self) -> bool {
+    fn is_forwardable(&self) -> bool {
         false
     }
 
@@ -69,12 +69,12 @@ pub fn check(state: &State, change: &Change) -> Result<(), Refusal> {
     // A node that holds a slot may be down, so a change could cost the majority. An unreachable
     // member can be removed regardless: the slot holder may be waiting for a majority that only its
     // replacement can complete.
-    let in_the_way = |holder: &&Node| match change {
+    let blocks_change = |holder: &&Node| match change {
         Change::Remove { node, reachable } => *reachable && holder.name != *node,
         _ => true,
     };
     let mut holders = state.nodes.values().filter(|node| node.slot.is_some());
-    if let Some(held) = holders.find(in_the_way) {
+    if let Some(held) = holders.find(blocks_change) {
         return Err(Refusal::SlotHeld {
             node: held.name.clone(),
         });
@@ -101,7 +101,7 @@ fn check_change(state: &State, change: &Change) -> Result<(), Refusal> {
         }
         Change::Demote { node } => {
             let member = state.node(node)?.member;
-            keeps_a_voter(state, member)
+            check_not_last_voter(state, member)
         }
         Change::Remove { node, reachable } => {
             let found = state.node(node)?;
@@ -110,13 +110,13 @@ fn check_change(state: &State, change: &Change) -> Result<(), Refusal> {
                     node: node.clone(),
                     plan: plan.id,
                 }),
-                _ => keeps_a_voter(state, found.member),
+                _ => check_not_last_voter(state, found.member),
             }
         }
     }
 }
 
-fn keeps_a_voter(state: &State, member: MemberId) -> Result<(), Refusal> {
+fn check_not_last_voter(state: &State, member: MemberId) -> Result<(), Refusal> {
     let voters = &state.head.membership.voters;
     if voters.contains(&member) && majority(voters.len() - 1) > voters.len() - 1 {
         return Err(Refusal::WouldLoseQuorum {

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::quorum_loss::judge_gap;
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::quorum_loss::check_commit_gap;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -20,8 +20,8 @@ pub struct OpenTerm {
 }
 
 impl Apply for OpenTerm {
-    fn who(&self) -> Who<'_> {
-        Who::Leader
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -38,7 +38,7 @@ impl Apply for OpenTerm {
             idle_ms,
         });
         if let Some(gap) = idle_ms {
-            judge_gap(state, context, gap, "no entry was committed")?;
+            check_commit_gap(state, context, gap, "no entry was committed")?;
         }
         Ok(Reply::Done)
     }

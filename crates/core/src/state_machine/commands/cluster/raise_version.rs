@@ -13,8 +13,8 @@ use crate::base::ids::NodeName;
 use crate::base::version;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::refusal::{Refusal, Unfit};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::refusal::{Refusal, UnsupportedMember};
 use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,8 +27,8 @@ pub struct RaiseVersion {
 }
 
 impl Apply for RaiseVersion {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -49,7 +49,7 @@ impl Apply for RaiseVersion {
         let unfit = |node: &NodeName| {
             let supports = supported.get(node).copied();
             let fit = supports.is_some_and(|known| known.includes(asked));
-            (!fit).then(|| Unfit {
+            (!fit).then(|| UnsupportedMember {
                 node: node.clone(),
                 supports,
             })
@@ -80,7 +80,7 @@ mod tests {
     use crate::state_machine::commands::{Change, FormCluster, Settings};
     use crate::state_machine::submission::Position;
 
-    fn act<T>(what: impl FnOnce(&mut Context<'_>) -> T) -> (T, Vec<Fact>) {
+    fn with_context<T>(what: impl FnOnce(&mut Context<'_>) -> T) -> (T, Vec<Fact>) {
         let actor = Principal::Member {
             member: MemberId(1),
         };
@@ -119,7 +119,9 @@ mod tests {
             token: None,
             version: None,
         };
-        act(|context| founder.apply(&mut state, context)).0.unwrap();
+        with_context(|context| founder.apply(&mut state, context))
+            .0
+            .unwrap();
         let mut other = state.nodes.values().next().unwrap().clone();
         other.name = "b".parse().unwrap();
         state.nodes.insert(other);
@@ -137,7 +139,7 @@ mod tests {
         newest.iter().map(one).collect()
     }
 
-    fn raised(
+    fn apply_raise(
         state: &mut State,
         to: Option<u32>,
         newest: &[(&str, u32)],
@@ -146,11 +148,11 @@ mod tests {
             to: to.map(Cluster),
             supported: supports(newest),
         };
-        act(|context| raise.apply(state, context))
+        with_context(|context| raise.apply(state, context))
     }
 
     #[test]
-    fn it_is_raised_once_every_member_is_known_to_support_it() {
+    fn raise_requires_support_from_every_member() {
         for (to, newest) in [
             (None, &[("a", 2)][..]),
             (Some(2), &[("a", 2)]),
@@ -161,38 +163,38 @@ mod tests {
             (None, &[]),
         ] {
             let mut state = formed();
-            let (result, facts) = raised(&mut state, to, newest);
+            let (result, facts) = apply_raise(&mut state, to, newest);
             let refused = matches!(result, Err(Refusal::VersionUnsupported { .. }));
             assert!(refused, "{to:?} {newest:?}: {result:?}");
             assert_eq!((state.head.version, facts), (Cluster(1), Vec::new()));
         }
         let mut state = formed();
-        let (result, _) = raised(&mut state, Some(2), &[("a", 2), ("b", 3)]);
+        let (result, _) = apply_raise(&mut state, Some(2), &[("a", 2), ("b", 3)]);
         assert_eq!((result, state.head.version), (Ok(Reply::Done), Cluster(2)));
-        let again = raised(&mut state, Some(2), &[]);
+        let again = apply_raise(&mut state, Some(2), &[]);
         assert_eq!(again, (Ok(Reply::Unchanged), Vec::new()));
     }
 
     #[test]
-    fn the_newest_that_any_supports_is_meant_and_nothing_older() {
+    fn raise_defaults_to_newest_version_and_never_lowers() {
         let mut state = formed();
         let all = [("a", 3), ("b", 3)];
-        let (result, facts) = raised(&mut state, None, &all);
+        let (result, facts) = apply_raise(&mut state, None, &all);
         assert_eq!(result, Ok(Reply::Done));
         let (from, to) = (Cluster(1), Cluster(3));
         assert_eq!(facts, [Fact::VersionRaised { from, to }]);
-        assert_eq!(raised(&mut state, None, &all).0, Ok(Reply::Unchanged));
+        assert_eq!(apply_raise(&mut state, None, &all).0, Ok(Reply::Unchanged));
         let (asked, current) = (Cluster(2), Cluster(3));
-        let lower = raised(&mut state, Some(2), &all).0;
+        let lower = apply_raise(&mut state, Some(2), &all).0;
         assert_eq!(lower, Err(Refusal::ClusterVersion { asked, current }));
     }
 
     #[test]
-    fn not_while_a_member_may_be_joining() {
+    fn raise_is_rejected_during_membership_change() {
         let mut state = formed();
         let member = MemberId(3);
         state.head.membership.opened = Some(Change::Add { member });
-        let result = raised(&mut state, None, &[("a", 2), ("b", 2)]).0;
+        let result = apply_raise(&mut state, None, &[("a", 2), ("b", 2)]).0;
         assert_eq!(result, Err(Refusal::MembershipChanging));
     }
 }

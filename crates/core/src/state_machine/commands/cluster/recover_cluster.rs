@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::NodeName;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -21,11 +21,11 @@ pub struct RecoverCluster {
 }
 
 impl Apply for RecoverCluster {
-    fn who(&self) -> Who<'_> {
-        Who::Host(&self.node)
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Host(&self.node)
     }
 
-    fn is_carried(&self) -> bool {
+    fn is_forwardable(&self) -> bool {
         false
     }
 

@@ -6,26 +6,26 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
-use crate::fleet::ca_replacement::{Phase, Replacement, Step};
+use crate::fleet::ca_replacement::{CaRotation, Phase, Step};
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplaceAuthority {
+pub struct StartCaRotation {
     pub certificate_pem: String,
     /// SHA-256 of the certificate.
     pub authority: Digest,
 }
 
-impl Apply for ReplaceAuthority {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+impl Apply for StartCaRotation {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
-    fn is_carried(&self) -> bool {
+    fn is_forwardable(&self) -> bool {
         false
     }
 
@@ -36,15 +36,15 @@ impl Apply for ReplaceAuthority {
         } = self;
         // During `Trust` no member presents a certificate from the new CA, so the rotation can
         // restart with another one. This is needed if the only host that held the new key is lost.
-        let known = state.head.authority.as_ref().map(|known| known.step);
-        if known.is_some_and(|step| step.phase != Phase::Trust || step.authority == *authority) {
+        let current = state.head.authority.as_ref().map(|current| current.step);
+        if current.is_some_and(|step| step.phase != Phase::Trust || step.authority == *authority) {
             return Ok(Reply::Unchanged);
         }
         let step = Step {
             authority: *authority,
             phase: Phase::Trust,
         };
-        state.head.authority = Some(Replacement {
+        state.head.authority = Some(CaRotation {
             certificate_pem: certificate_pem.clone(),
             step,
         });

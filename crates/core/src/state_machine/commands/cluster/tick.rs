@@ -5,14 +5,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::failure::Class;
 use crate::base::ids::PlanId;
-use crate::base::text::few;
-use crate::plans::plan::{Plan, Scope, Status, Turn};
+use crate::base::text::format_names;
+use crate::plans::plan::{Plan, RollbackCause, Scope, Status};
 use crate::plans::progress::{self, Progress};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::{move_plan, turn_by_itself};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::{begin_automatic_rollback, transition_plan};
 use crate::state_machine::held;
-use crate::state_machine::quorum_loss::judge_gap;
+use crate::state_machine::quorum_loss::check_commit_gap;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -31,12 +31,12 @@ impl Tick {
 }
 
 impl Apply for Tick {
-    fn who(&self) -> Who<'_> {
-        Who::Leader
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        judge_gap(
+        check_commit_gap(
             state,
             context,
             self.previous_ms,
@@ -45,7 +45,7 @@ impl Apply for Tick {
         let run_ms = state.run_ms();
         let live: Vec<Plan> = state.live_plans().cloned().collect();
         for plan in live {
-            deadlines(state, context, &plan, run_ms)?;
+            enforce_deadlines(state, context, &plan, run_ms)?;
         }
         Ok(Reply::Done)
     }
@@ -53,7 +53,7 @@ impl Apply for Tick {
 
 /// Enforces an active plan's rollback notice, cancellation timeout, progress deadline and rollback
 /// deadline.
-fn deadlines(
+fn enforce_deadlines(
     state: &mut State,
     context: &mut Context<'_>,
     plan: &Plan,
@@ -64,18 +64,18 @@ fn deadlines(
         .notice_until_run_ms
         .is_some_and(|until| run_ms >= until)
     {
-        let turn = Turn {
+        let turn = RollbackCause {
             scope: Scope::All,
             class: Class::QuorumLost,
             since_run_ms: run_ms,
         };
         let why = plan.detail.clone().unwrap_or_default();
-        return turn_by_itself(state, context, id, turn, why);
+        return begin_automatic_rollback(state, context, id, turn, why);
     }
     if plan.cancelling {
         if run_ms.saturating_sub(plan.progressed_run_ms) > plan.strategy.rollback_deadline.0 {
             let detail = state.stored_text().cancel_timed_out();
-            return move_plan(state, context, id, |plan| {
+            return transition_plan(state, context, id, |plan| {
                 plan.detail = Some(detail);
                 plan.cancelled()
             });
@@ -86,13 +86,13 @@ fn deadlines(
         // A drain lasts as long as the operator requested, so the progress deadline does not apply.
         Status::InProgress if plan.nodes.values().any(Progress::is_drained) => Ok(()),
         // Waiting for a hold or a window does not count against the progress deadline.
-        Status::InProgress if held::told_to_wait(state, plan).is_err() => {
+        Status::InProgress if held::check_hold_and_window(state, plan).is_err() => {
             state.plan_mut(id)?.progressed_run_ms = run_ms;
             Ok(())
         }
         Status::InProgress => {
             if run_ms.saturating_sub(plan.progressed_run_ms) > plan.strategy.progress_deadline.0 {
-                return move_plan(state, context, id, |plan| {
+                return transition_plan(state, context, id, |plan| {
                     plan.pause(false)?;
                     plan.detail = Some("no node made progress within progress_deadline".to_owned());
                     Ok(())
@@ -100,21 +100,24 @@ fn deadlines(
             }
             Ok(())
         }
-        Status::RollingBack => overdue_rollback(state, context, plan, id, run_ms),
+        Status::RollingBack => enforce_rollback_deadline(state, context, plan, id, run_ms),
         _ => Ok(()),
     }
 }
 
 /// Fails a plan whose rollback has exceeded `rollback_deadline`, and names the nodes that were not
 /// rolled back.
-fn overdue_rollback(
+fn enforce_rollback_deadline(
     state: &mut State,
     context: &mut Context<'_>,
     plan: &Plan,
     id: PlanId,
     run_ms: u64,
 ) -> Result<(), Refusal> {
-    let since = plan.turn.as_ref().map_or(run_ms, |turn| turn.since_run_ms);
+    let since = plan
+        .rollback
+        .as_ref()
+        .map_or(run_ms, |turn| turn.since_run_ms);
     if run_ms.saturating_sub(since) <= plan.strategy.rollback_deadline.0 {
         return Ok(());
     }
@@ -124,23 +127,23 @@ fn overdue_rollback(
             progress::Status::RolledBack | progress::Status::Skipped { .. }
         )
     };
-    let left: Vec<String> = plan
+    let remaining: Vec<String> = plan
         .nodes
         .iter()
         .filter(|(name, node)| {
             let is_back = !node.permitted || done(&node.status);
-            let in_hand = state
+            let holds_slot = state
                 .nodes
                 .get(*name)
                 .is_some_and(|node| node.slot.is_some());
-            plan.takes_back(name) && (!is_back || in_hand)
+            plan.rolls_back(name) && (!is_back || holds_slot)
         })
         .map(|(name, _)| name.to_string())
         .collect();
-    move_plan(state, context, id, |plan| {
+    transition_plan(state, context, id, |plan| {
         plan.fail(format!(
             "rollback_deadline passed; not rolled back: {}",
-            few(&left)
+            format_names(&remaining)
         ))
     })
 }

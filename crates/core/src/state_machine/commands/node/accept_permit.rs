@@ -12,9 +12,9 @@ use crate::fleet::intent::{Permit, PermitKind};
 use crate::fleet::node::Cutover;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::no_return;
-use crate::state_machine::permits::may_permit;
+use crate::state_machine::permits::check_permit;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -29,18 +29,18 @@ pub struct AcceptPermit {
 }
 
 impl Apply for AcceptPermit {
-    fn who(&self) -> Who<'_> {
-        Who::Host(&self.node)
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Host(&self.node)
     }
 
-    fn is_carried(&self) -> bool {
+    fn is_forwardable(&self) -> bool {
         false
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { node: name, permit } = self;
         let node = state.node(name)?;
-        may_permit(state, node, permit)?;
+        check_permit(state, node, permit)?;
         let Some(intent) = &node.intent else {
             return Err(Refusal::StaleGeneration {
                 node: name.clone(),
@@ -58,19 +58,19 @@ impl Apply for AcceptPermit {
             }
         }
         let plan = intent.plan;
-        let starts = intent.goal.wants().map(|binary| binary.digest);
+        let starts = intent.goal.target_binary().map(|binary| binary.digest);
         let node = state.node_mut(name)?;
         if permit.kind == PermitKind::Start {
             node.cutover = starts.map(Cutover::MayStart);
         }
-        node.open
+        node.open_permits
             .retain(|open| (open.kind, open.generation) != (permit.kind, permit.generation));
-        node.open.push(permit.clone());
+        node.open_permits.push(permit.clone());
         if let Some(progress) = state.plan_mut(plan)?.nodes.get_mut(name) {
             progress.permitted = true;
         }
         if permit.kind == PermitKind::Restart {
-            no_return::pass(state.plan_mut(plan)?, context, name);
+            no_return::mark_passed(state.plan_mut(plan)?, context, name);
         }
         let Permit {
             generation,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::NodeName;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -15,16 +15,16 @@ pub struct ArmNode {
 }
 
 impl Apply for ArmNode {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let name = &self.node;
-        if !state.node(name)?.watched {
+        if !state.node(name)?.observe_only {
             return Ok(Reply::Unchanged);
         }
-        state.node_mut(name)?.watched = false;
+        state.node_mut(name)?.observe_only = false;
         context.facts.push(Fact::NodeArmed { node: name.clone() });
         Ok(Reply::Done)
     }

@@ -7,8 +7,8 @@ use crate::base::failure::Class;
 use crate::base::ids::{Generation, NodeName, PlanId};
 use crate::plans::progress;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::{fail, progress, stale, still_so};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::{check_not_stale, mark_failed, progress, stale};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -31,14 +31,14 @@ pub struct FailNode {
 }
 
 impl Apply for FailNode {
-    fn who(&self) -> Who<'_> {
-        Who::Leader
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let failed = self;
         let (plan, name) = (failed.plan, &failed.node);
-        still_so(state, plan, name, failed.after)?;
+        check_not_stale(state, plan, name, failed.after)?;
         let progress = progress(state, plan, name)?;
         if failed
             .seen_run_ms
@@ -60,7 +60,7 @@ impl Apply for FailNode {
         if !can_fail {
             return Err(stale(format!("{name} is {}", status.name())));
         }
-        fail(state, context, plan, name, failed.class, &failed.detail)?;
+        mark_failed(state, context, plan, name, failed.class, &failed.detail)?;
         Ok(Reply::Done)
     }
 }

@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{Generation, NodeName, PlanId};
-use crate::fleet::intent::{Evidence, Goal, Granted, Intent, OthersHealthy};
+use crate::fleet::intent::{Evidence, Goal, GrantInfo, Intent, OthersHealthy};
 use crate::fleet::node::{Node, Slot};
 use crate::journal::fact::Fact;
 use crate::plans::gates::BlockedGate;
@@ -16,9 +16,9 @@ use crate::plans::plan::{Plan, Status};
 use crate::plans::progress;
 use crate::plans::spec::Kind;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::{move_node, progress, stale};
-use crate::state_machine::gates::Seen;
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::{progress, stale, transition_node};
+use crate::state_machine::gates::ObservedHealth;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 use crate::state_machine::{data_checks, gates};
@@ -52,21 +52,21 @@ pub enum Purpose {
 }
 
 impl Apply for Grant {
-    fn who(&self) -> Who<'_> {
-        Who::Leader
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let seen = self.seen(state);
-        self.judge(state, context, &seen)?;
-        let was_healthy = seen.healthy(&self.node) == Some(true);
+        let health = self.health(state);
+        self.validate(state, context, &health)?;
+        let was_healthy = health.healthy(&self.node) == Some(true);
         let goal = self.goal(state)?;
         let plan = state.plan(self.plan)?;
         let deadlines = match self.purpose {
             Purpose::Update => plan.strategy.deadlines.clone(),
             Purpose::Rollback { .. } => plan.strategy.deadlines.for_rollback(),
         };
-        let forward = plan.goes_forward();
+        let forward = plan.is_advancing();
         let (run_ms, term) = (state.run_ms(), context.position.term);
         let name = goal.name().to_owned();
         let intent = Intent {
@@ -74,7 +74,7 @@ impl Apply for Grant {
             plan: self.plan,
             goal,
             deadlines,
-            granted: Some(Granted {
+            granted: Some(GrantInfo {
                 term,
                 run_ms,
                 was_healthy,
@@ -82,10 +82,10 @@ impl Apply for Grant {
             hard_fork: plan.strategy.hard_fork,
             restart: plan.kind == Kind::Restart,
             hooks: plan.strategy.hooks.clone(),
-            restore: plan.restores(&self.node),
+            restore: plan.backup_to_restore(&self.node),
             data: data_checks::policy(plan, &self.node, !forward),
         };
-        move_node(state, context, self.plan, &self.node, |status| {
+        transition_node(state, context, self.plan, &self.node, |status| {
             if forward {
                 status.grant()
             } else {
@@ -102,7 +102,7 @@ impl Apply for Grant {
         };
         node.slot.get_or_insert(slot);
         node.generation = node.generation.next();
-        node.answered = None;
+        node.result = None;
         node.intent = Some(intent);
         context.facts.push(Fact::Granted {
             plan: self.plan,
@@ -120,17 +120,25 @@ impl Apply for Grant {
 
 impl Grant {
     /// Expands the recorded samples into the health of each node.
-    fn seen<'a>(&'a self, state: &'a State) -> Seen<'a> {
+    fn health<'a>(&'a self, state: &'a State) -> ObservedHealth<'a> {
         let others = self.others.as_ref();
-        let others = others.map(|others| others.named(&self.evidence, state.nodes.keys()));
+        let others = others.map(|others| others.covered_nodes(&self.evidence, state.nodes.keys()));
         let others = others.unwrap_or_default().into_iter();
-        let listed = self.evidence.iter().map(|seen| (&seen.node, seen.healthy));
-        Seen::new(others.map(|name| (name, true)).chain(listed))
+        let listed = self
+            .evidence
+            .iter()
+            .map(|health| (&health.node, health.healthy));
+        ObservedHealth::new(others.map(|name| (name, true)).chain(listed))
     }
 
     /// Rejects the grant if the plan or node has changed since the decision, or if a safety check
     /// fails.
-    fn judge(&self, state: &State, context: &Context<'_>, seen: &Seen<'_>) -> Result<(), Refusal> {
+    fn validate(
+        &self,
+        state: &State,
+        context: &Context<'_>,
+        health: &ObservedHealth<'_>,
+    ) -> Result<(), Refusal> {
         let plan = state.plan(self.plan)?;
         let node = state.node(&self.node)?;
         if plan.revision != self.revision {
@@ -142,7 +150,7 @@ impl Grant {
             return Err(stale(format!("{name} is at generation {generation}")));
         }
         let status = &progress(state, plan.id, &node.name)?.status;
-        if !self.is_wanted(plan, node, status, seen) {
+        if !self.is_wanted(plan, node, status, health) {
             return Err(stale(format!(
                 "{} is {} and the plan is {}",
                 node.name,
@@ -150,21 +158,21 @@ impl Grant {
                 plan.status
             )));
         }
-        gates::membership(state, plan, node).map_err(shut)?;
+        gates::membership(state, plan, node).map_err(gate_refusal)?;
         let blocked = match self.purpose {
-            Purpose::Update => gates::for_update(state, seen, plan, node),
+            Purpose::Update => gates::for_update(state, health, plan, node),
             Purpose::Rollback { marked } => {
                 // The mark bypasses the slot and database checks, so it counts only if the samples
                 // confirm it. Otherwise it could stop a healthy database outside the budget.
-                let sick = marked && seen.is_sick(&node.name);
-                gates::for_rollback(state, seen, plan, node, sick)
+                let unhealthy = marked && health.is_unhealthy(&node.name);
+                gates::for_rollback(state, health, plan, node, unhealthy)
             }
         };
         blocked
             .into_iter()
             .next()
-            .map_or(Ok(()), |first| Err(shut(first)))?;
-        gates::handoff(state, Some(context.position.leader), node).map_err(shut)
+            .map_or(Ok(()), |first| Err(gate_refusal(first)))?;
+        gates::handoff(state, Some(context.position.leader), node).map_err(gate_refusal)
     }
 
     /// Returns whether the plan still needs this action on the node.
@@ -173,19 +181,19 @@ impl Grant {
         plan: &Plan,
         node: &Node,
         status: &progress::Status,
-        seen: &Seen<'_>,
+        health: &ObservedHealth<'_>,
     ) -> bool {
-        let forward = plan.goes_forward() && plan.all_staged() && !node.past_boundary();
+        let forward = plan.is_advancing() && plan.all_staged() && !node.is_past_commit_point();
         match self.purpose {
             Purpose::Update => forward && status.grant().is_ok(),
             // A plan of kind `Rollback` runs forward, towards each node's previous binary. Its
             // unhealthy nodes use the rollback checks: their current binary may be the cause of the
             // outage, so the update checks might never pass.
-            Purpose::Rollback { marked } if plan.is_rollback() => {
-                marked && seen.is_sick(&node.name) && forward && status.grant().is_ok()
+            Purpose::Rollback { marked } if plan.is_running_rollback_plan() => {
+                marked && health.is_unhealthy(&node.name) && forward && status.grant().is_ok()
             }
             Purpose::Rollback { .. } => {
-                let due = plan.status == Status::RollingBack && plan.takes_back(&node.name);
+                let due = plan.status == Status::RollingBack && plan.rolls_back(&node.name);
                 due && status.grant_rollback().is_ok()
             }
         }
@@ -198,10 +206,10 @@ impl Grant {
         if state.plan(self.plan)?.kind == Kind::Drain {
             return Ok(Goal::Drain);
         }
-        let back = progress(state, self.plan, &self.node)?
+        let previous = progress(state, self.plan, &self.node)?
             .rollback_target
             .clone();
-        let back = back.ok_or_else(|| missing("rollback target"))?;
+        let previous = previous.ok_or_else(|| missing("rollback target"))?;
         let plan = state.plan(self.plan)?;
         let target = || {
             let target = plan.target_of(&self.node);
@@ -210,25 +218,25 @@ impl Grant {
         Ok(match self.purpose {
             Purpose::Update => Goal::Update {
                 target: target()?,
-                rollback_target: back,
+                rollback_target: previous,
                 back_up_data: plan.backs_up_data(),
                 returns: plan.kind == Kind::Rollback,
                 irreversible: plan.is_irreversible(),
             },
-            Purpose::Rollback { marked } if plan.is_rollback() => Goal::Rollback {
+            Purpose::Rollback { marked } if plan.is_running_rollback_plan() => Goal::Rollback {
                 target: target()?,
                 marked,
                 keeps_writes: false,
             },
             Purpose::Rollback { marked } => Goal::Rollback {
-                target: back,
+                target: previous,
                 marked,
-                keeps_writes: !plan.back_by_hand,
+                keeps_writes: !plan.is_manual_rollback,
             },
         })
     }
 }
 
-fn shut(blocked: BlockedGate) -> Refusal {
+fn gate_refusal(blocked: BlockedGate) -> Refusal {
     Refusal::GateShut { blocked }
 }

@@ -8,27 +8,27 @@ use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::edges::progress;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NoteCutOff {
+pub struct RecordUnreachable {
     pub plan: PlanId,
     pub node: NodeName,
     /// Whether the host is now reachable.
     pub is_heard: bool,
 }
 
-impl Apply for NoteCutOff {
-    fn who(&self) -> Who<'_> {
-        Who::Leader
+impl Apply for RecordUnreachable {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let (plan, node, run_ms) = (self.plan, self.node.clone(), state.run_ms());
-        let since = progress(state, plan, &node)?.cut_off_since_run_ms;
+        let since = progress(state, plan, &node)?.unreachable_since_run_ms;
         let class = if state.plan(plan)?.strategy.hard_fork {
             Class::PartitionRequired
         } else {
@@ -45,7 +45,7 @@ impl Apply for NoteCutOff {
         };
         context.facts.push(fact);
         if let Some(progress) = state.plan_mut(plan)?.nodes.get_mut(&self.node) {
-            progress.cut_off_since_run_ms = (!self.is_heard).then_some(run_ms);
+            progress.unreachable_since_run_ms = (!self.is_heard).then_some(run_ms);
         }
         Ok(Reply::Done)
     }

@@ -8,17 +8,17 @@
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::version::Cluster;
-use crate::fleet::node::{Answered, Cutover, Node};
+use crate::fleet::node::{Cutover, Node, ReportedResult};
 pub use crate::fleet::observation::Observation as Observe;
-use crate::fleet::observation::{Answer, Database, Notice, Observation, Report};
+use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Report};
 use crate::journal::fact::Fact;
 use crate::plans::plan::{self, Plan};
 use crate::plans::progress::{Status, Step};
 use crate::plans::spec::{Binary, Kind};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::data_checks;
-use crate::state_machine::edges::{fail, move_node, move_plan, progress};
+use crate::state_machine::edges::{mark_failed, progress, transition_node, transition_plan};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -30,68 +30,72 @@ impl Apply for Observation {
         }
     }
 
-    fn who(&self) -> Who<'_> {
-        Who::Host(&self.node)
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Host(&self.node)
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let seen = self;
-        let node = state.node(&seen.node)?;
-        if seen.sequence <= node.sequence {
+        let observation = self;
+        let node = state.node(&observation.node)?;
+        if observation.sequence <= node.sequence {
             return Err(Refusal::StaleReport {
-                node: seen.node.clone(),
+                node: observation.node.clone(),
             });
         }
-        let notice = matches!(seen.report, Report::Noticed(_));
-        if seen.generation > node.generation || (seen.generation < node.generation && !notice) {
+        let notice = matches!(observation.report, Report::Noticed(_));
+        if observation.generation > node.generation
+            || (observation.generation < node.generation && !notice)
+        {
             return Err(Refusal::StaleGeneration {
-                node: seen.node.clone(),
+                node: observation.node.clone(),
                 newest: node.generation.to_string(),
             });
         }
         let plan = node.intent.as_ref().map(|intent| intent.plan);
-        let open = node.answered.is_none();
-        let node = state.node_mut(&seen.node)?;
-        node.sequence = seen.sequence;
-        node.database = seen.database.clone();
-        match (&seen.report, plan) {
+        let open = node.result.is_none();
+        let node = state.node_mut(&observation.node)?;
+        node.sequence = observation.sequence;
+        node.database = observation.database.clone();
+        match (&observation.report, plan) {
             (Report::Preflight { rollback_target }, Some(plan)) => {
-                let known = state.plan_mut(plan)?.nodes.get_mut(&seen.node);
+                let known = state.plan_mut(plan)?.nodes.get_mut(&observation.node);
                 if let Some(progress) = known.filter(|_| open) {
-                    let (node, running) = (seen.node.clone(), seen.database.clone());
+                    let (node, running) = (observation.node.clone(), observation.database.clone());
                     context.facts.push(Fact::Preflight {
                         plan,
                         node,
                         running,
-                        rollback_target: progress.goes_back_to(rollback_target).clone(),
+                        rollback_target: progress.record_rollback_target(rollback_target).clone(),
                     });
                 }
             }
             (Report::Entered(step), Some(plan)) if open => {
-                entered(state, context, seen, plan, *step)?
+                record_step(state, context, observation, plan, *step)?
             }
             (Report::Stopped, Some(_)) if open => {
-                state.node_mut(&seen.node)?.cutover = Some(Cutover::Stopped);
+                state.node_mut(&observation.node)?.cutover = Some(Cutover::Stopped);
             }
             (Report::Answered { answer, acted }, Some(plan)) => {
                 if open {
                     answered(
                         state,
                         context,
-                        seen,
+                        observation,
                         plan,
-                        &Answered {
+                        &ReportedResult {
                             answer: answer.clone(),
                             acted: *acted,
                         },
                     )?;
                 }
-                free_slot(state, context, &seen.node, *acted)?;
+                free_slot(state, context, &observation.node, *acted)?;
             }
             (Report::Data { notes, pause }, Some(plan)) => {
-                data_checks::record(state, context, plan, &seen.node, notes, *pause)?;
+                data_checks::record(state, context, plan, &observation.node, notes, *pause)?;
             }
-            (Report::Noticed(notice), _) => noticed(state, context, &seen.node, notice)?,
+            (Report::Noticed(notice), _) => {
+                record_notice(state, context, &observation.node, notice)?
+            }
             _ => {}
         }
         Ok(Reply::Done)
@@ -99,19 +103,19 @@ impl Apply for Observation {
 }
 
 /// Records that the host started a step.
-fn entered(
+fn record_step(
     state: &mut State,
     context: &mut Context<'_>,
-    seen: &Observation,
+    observation: &Observation,
     plan: PlanId,
     step: Step,
 ) -> Result<(), Refusal> {
-    let (node, generation) = (seen.node.clone(), seen.generation);
+    let (node, generation) = (observation.node.clone(), observation.generation);
     // A step that does not fit the node's status belongs to another goal. Record it in the journal,
     // but keep the status.
     let fits = progress(state, plan, &node).is_ok_and(|node| node.status.enter(step).is_ok());
-    if fits && in_motion(state, plan, &node) {
-        move_node(state, context, plan, &node, |status| status.enter(step))?;
+    if fits && expects_reports(state, plan, &node) {
+        transition_node(state, context, plan, &node, |status| status.enter(step))?;
     }
     context.facts.push(Fact::StepEntered {
         plan,
@@ -124,12 +128,12 @@ fn entered(
 
 /// Returns whether the plan is active and still expects reports from the node. A host keeps
 /// reporting after its node was failed by the leader or skipped.
-fn in_motion(state: &State, plan: PlanId, node: &NodeName) -> bool {
+fn expects_reports(state: &State, plan: PlanId, node: &NodeName) -> bool {
     let live = state
         .plans
         .get(&plan)
-        .is_some_and(|plan| plan.status.is_live());
-    let moves = |status: &Status| {
+        .is_some_and(|plan| plan.status.is_active());
+    let is_unfinished = |status: &Status| {
         matches!(
             status,
             Status::Pending
@@ -138,119 +142,127 @@ fn in_motion(state: &State, plan: PlanId, node: &NodeName) -> bool {
                 | Status::RollingBack { .. }
         )
     };
-    live && progress(state, plan, node).is_ok_and(|progress| moves(&progress.status))
+    live && progress(state, plan, node).is_ok_and(|progress| is_unfinished(&progress.status))
 }
 
 /// Records the host's final result for its generation, and updates the node's status in the plan.
 fn answered(
     state: &mut State,
     context: &mut Context<'_>,
-    seen: &Observation,
+    observation: &Observation,
     plan: PlanId,
-    answered: &Answered,
+    answered: &ReportedResult,
 ) -> Result<(), Refusal> {
-    let name = &seen.node;
+    let name = &observation.node;
     let node = state.node_mut(name)?;
-    node.answered = Some(answered.clone());
-    node.open.clear();
+    node.result = Some(answered.clone());
+    node.open_permits.clear();
     node.cutover = None;
     let detail = match &answered.answer {
-        Answer::Failed {
+        IntentResult::Failed {
             step,
             class,
             detail,
         } => Some(format!("{class} in {step}: {detail}")),
-        Answer::Returned { reason } => Some(reason.clone()),
+        IntentResult::Returned { reason } => Some(reason.clone()),
         _ => None,
     };
     context.facts.push(Fact::Answered {
         plan,
         node: name.clone(),
-        generation: seen.generation,
+        generation: observation.generation,
         answer: answered.answer.name().to_owned(),
         detail,
-        database: seen.database.clone(),
+        database: observation.database.clone(),
     });
-    if !in_motion(state, plan, name) {
+    if !expects_reports(state, plan, name) {
         return Ok(());
     }
     let status = &progress(state, plan, name)?.status;
     let rolling_back = matches!(status, Status::RollingBack { .. });
     let kind = state.plan(plan)?.kind;
-    let (stages, is_in_hand) = (status.staged().is_ok(), status.return_grant().is_ok());
+    let (stages, is_in_progress) = (status.staged().is_ok(), status.return_grant().is_ok());
     match &answered.answer {
-        Answer::Staged if stages => move_node(state, context, plan, name, |status| status.staged()),
-        Answer::AlreadyThere | Answer::Updated { .. } if !rolling_back => {
-            arrived(state, context, seen, plan)
+        IntentResult::Staged if stages => {
+            transition_node(state, context, plan, name, |status| status.staged())
         }
-        Answer::RolledBack { .. } if is_in_hand && kind == Kind::Rollback => {
-            arrived(state, context, seen, plan)
+        IntentResult::AlreadyThere | IntentResult::Updated { .. } if !rolling_back => {
+            confirm_update(state, context, observation, plan)
         }
-        Answer::RolledBack { .. } if rolling_back => went_back(state, context, seen, plan),
-        Answer::Undrained if is_in_hand => {
-            move_node(state, context, plan, name, |status| status.updated())
+        IntentResult::RolledBack { .. } if is_in_progress && kind == Kind::Rollback => {
+            confirm_update(state, context, observation, plan)
+        }
+        IntentResult::RolledBack { .. } if rolling_back => {
+            confirm_rollback(state, context, observation, plan)
+        }
+        IntentResult::Undrained if is_in_progress => {
+            transition_node(state, context, plan, name, |status| status.updated())
         }
         // The update did not happen. A node that has recovered gets its next grant as a healthy
         // node.
-        Answer::Returned { .. } | Answer::Reverted | Answer::Recovered if is_in_hand => {
-            move_node(state, context, plan, name, |status| status.return_grant())
+        IntentResult::Returned { .. } | IntentResult::Reverted | IntentResult::Recovered
+            if is_in_progress =>
+        {
+            transition_node(state, context, plan, name, |status| status.return_grant())
         }
         // The leader grants a rollback again if it was returned or reverted, or if the node turned
         // out to be healthy.
-        Answer::Returned { .. } | Answer::Reverted if rolling_back => Ok(()),
-        Answer::Recovered => Ok(()),
-        Answer::Failed { class, detail, .. } => fail(state, context, plan, name, *class, detail),
-        Answer::Staged
-        | Answer::AlreadyThere
-        | Answer::Updated { .. }
-        | Answer::RolledBack { .. }
-        | Answer::Returned { .. }
-        | Answer::Undrained
-        | Answer::Reverted => {
+        IntentResult::Returned { .. } | IntentResult::Reverted if rolling_back => Ok(()),
+        IntentResult::Recovered => Ok(()),
+        IntentResult::Failed { class, detail, .. } => {
+            mark_failed(state, context, plan, name, *class, detail)
+        }
+        IntentResult::Staged
+        | IntentResult::AlreadyThere
+        | IntentResult::Updated { .. }
+        | IntentResult::RolledBack { .. }
+        | IntentResult::Returned { .. }
+        | IntentResult::Undrained
+        | IntentResult::Reverted => {
             let text = state.stored_text();
             let detail = text.unexpected_response(name, answered.answer.name());
-            fail(state, context, plan, name, Class::VersionMismatch, &detail)
+            mark_failed(state, context, plan, name, Class::VersionMismatch, &detail)
         }
     }
 }
 
 /// Marks the node as updated if the report confirms the target binary, and fails it otherwise.
-fn arrived(
+fn confirm_update(
     state: &mut State,
     context: &mut Context<'_>,
-    seen: &Observation,
+    observation: &Observation,
     plan: PlanId,
 ) -> Result<(), Refusal> {
-    let name = &seen.node;
-    if shows(&seen.database, state.plan(plan)?.target_of(name)) {
-        return move_node(state, context, plan, name, |status| status.updated());
+    let name = &observation.node;
+    if serves_binary(&observation.database, state.plan(plan)?.target_of(name)) {
+        return transition_node(state, context, plan, name, |status| status.updated());
     }
     let detail = state.stored_text().update_unconfirmed();
-    fail(state, context, plan, name, Class::HealthGateFailed, &detail)
+    mark_failed(state, context, plan, name, Class::HealthGateFailed, &detail)
 }
 
 /// Marks the node as rolled back if the report confirms the rollback target, and fails it
 /// otherwise.
-fn went_back(
+fn confirm_rollback(
     state: &mut State,
     context: &mut Context<'_>,
-    seen: &Observation,
+    observation: &Observation,
     plan: PlanId,
 ) -> Result<(), Refusal> {
-    let name = &seen.node;
+    let name = &observation.node;
     let target = progress(state, plan, name)?.rollback_target.clone();
-    if shows(&seen.database, target) {
-        return move_node(state, context, plan, name, |status| status.rolled_back());
+    if serves_binary(&observation.database, target) {
+        return transition_node(state, context, plan, name, |status| status.rolled_back());
     }
     let detail = state.stored_text().rollback_unconfirmed();
-    fail(state, context, plan, name, Class::HealthGateFailed, &detail)
+    mark_failed(state, context, plan, name, Class::HealthGateFailed, &detail)
 }
 
 /// Returns whether the database is healthy and runs the expected digest and version.
 ///
 /// A reported success counts only with this evidence in the same report. Otherwise a plan could
 /// complete while a node runs the wrong binary (I10).
-fn shows(database: &Database, wanted: Option<Binary>) -> bool {
+fn serves_binary(database: &Database, wanted: Option<Binary>) -> bool {
     wanted.is_some_and(|wanted| database.serves(&wanted))
 }
 
@@ -288,14 +300,14 @@ fn free_slot(
     });
     if serves {
         let run_ms = state.run_ms();
-        state.plan_mut(plan)?.is_back(name, run_ms);
+        state.plan_mut(plan)?.record_back_in_rotation(name, run_ms);
     }
     Ok(())
 }
 
 /// Records an event that the host reported on its own initiative. An external change pauses the
 /// node's active plan.
-fn noticed(
+fn record_notice(
     state: &mut State,
     context: &mut Context<'_>,
     name: &NodeName,
@@ -320,7 +332,7 @@ fn noticed(
             let live = state.live_plan_of(name).filter(|plan| !paused(plan));
             if let Some(id) = live.map(|plan| plan.id) {
                 let detail = state.stored_text().changed_externally(name, detail);
-                move_plan(state, context, id, |plan| {
+                transition_plan(state, context, id, |plan| {
                     plan.pause(plan.notice_until_run_ms.is_some())?;
                     plan.detail = Some(detail);
                     Ok(())

@@ -10,8 +10,8 @@ use crate::base::ids::{NodeName, PlanId};
 use crate::journal::fact::{Fact, RELEASED};
 use crate::plans::progress::{Progress, Status};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::move_node;
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::transition_node;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -26,8 +26,8 @@ pub struct ReleaseSlot {
 }
 
 impl Apply for ReleaseSlot {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -39,23 +39,23 @@ impl Apply for ReleaseSlot {
         if heard {
             return Err(Refusal::HostHeard { node: name.clone() });
         }
-        if !node.open.is_empty() && !host_is_off {
+        if !node.open_permits.is_empty() && !host_is_off {
             return Err(Refusal::PermitOpen { node: name.clone() });
         }
         let plan = node.slot.as_ref().map(|slot| slot.plan);
-        let untouched = !node.past_boundary();
+        let untouched = !node.is_past_commit_point();
         let node = state.node_mut(name)?;
         node.generation = node.generation.next();
         node.intent = None;
-        node.answered = None;
-        node.open.clear();
+        node.result = None;
+        node.open_permits.clear();
         node.slot = None;
         context.facts.push(Fact::SlotFreed {
             node: name.clone(),
             how: RELEASED.to_owned(),
         });
         if let Some(plan) = plan.filter(|_| untouched) {
-            put_back_untouched(state, context, plan, name)?;
+            reset_untouched_node(state, context, plan, name)?;
         }
         Ok(Reply::Done)
     }
@@ -65,19 +65,19 @@ impl Apply for ReleaseSlot {
 ///
 /// Its binary was not swapped, but its host can no longer report that. Without this step, a
 /// rollback would wait for the node.
-fn put_back_untouched(
+fn reset_untouched_node(
     state: &mut State,
     context: &mut Context<'_>,
     plan: PlanId,
     name: &NodeName,
 ) -> Result<(), Refusal> {
-    let waits = state.plans.get(&plan).is_some_and(|plan| {
+    let is_updating = state.plans.get(&plan).is_some_and(|plan| {
         let node = plan.nodes.get(name);
         let updating = |node: &Progress| matches!(node.status, Status::Updating { .. });
-        plan.status.is_live() && node.is_some_and(updating)
+        plan.status.is_active() && node.is_some_and(updating)
     });
-    if waits {
-        move_node(state, context, plan, name, |status| status.return_grant())?;
+    if is_updating {
+        transition_node(state, context, plan, name, |status| status.return_grant())?;
     }
     Ok(())
 }

@@ -9,8 +9,10 @@ use crate::plans::plan::{Direction, Status};
 use crate::plans::progress;
 use crate::plans::spec::Kind;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::{move_node, operator_changed, progress, wrong, wrong_node};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::{
+    bump_revision, progress, transition_node, wrong_node_status, wrong_status,
+};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::starting::stage;
 use crate::state_machine::state::{Reply, State};
@@ -22,8 +24,8 @@ pub struct RetryNode {
 }
 
 impl Apply for RetryNode {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -37,7 +39,7 @@ impl Apply for RetryNode {
                     ..
                 }
         ) {
-            return Err(wrong(id, &plan.status, "retry a node"));
+            return Err(wrong_status(id, &plan.status, "retry a node"));
         }
         let progress = progress(state, id, name)?;
         let (status, is_known) = (&progress.status, progress.rollback_target.is_some());
@@ -50,21 +52,21 @@ impl Apply for RetryNode {
             status,
             progress::Status::Failed { .. } | progress::Status::Skipped { .. }
         ) {
-            return Err(wrong_node(name, status, "be retried"));
+            return Err(wrong_node_status(name, status, "be retried"));
         }
-        if node.past_boundary() {
+        if node.is_past_commit_point() {
             return Err(Refusal::PermitOpen { node: name.clone() });
         }
         // A slot alone does not show that the node is staged, because it may be left from an
         // earlier plan. A drain has nothing to stage.
-        let has_all = plan.kind == Kind::Drain || (node.slot.is_some() && is_staged);
-        move_node(state, context, id, name, |status| status.retry())?;
-        if has_all {
+        let skips_staging = plan.kind == Kind::Drain || (node.slot.is_some() && is_staged);
+        transition_node(state, context, id, name, |status| status.retry())?;
+        if skips_staging {
             // The next grant reuses the slot.
-            move_node(state, context, id, name, |status| status.staged())?;
+            transition_node(state, context, id, name, |status| status.staged())?;
         } else {
             stage(state, id, name)?;
         }
-        operator_changed(state, id)
+        bump_revision(state, id)
     }
 }

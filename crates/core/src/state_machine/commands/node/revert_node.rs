@@ -9,7 +9,7 @@ use crate::base::ids::{Generation, NodeName};
 use crate::fleet::intent::{Goal, Intent};
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::edges::stale;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
@@ -24,8 +24,8 @@ pub struct RevertNode {
 }
 
 impl Apply for RevertNode {
-    fn who(&self) -> Who<'_> {
-        Who::Leader
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -37,19 +37,19 @@ impl Apply for RevertNode {
                 node.generation
             )));
         }
-        if node.past_boundary() {
+        if node.is_past_commit_point() {
             return Err(stale(format!("{name} already has a restart permit")));
         }
         let Some(intent) = node
             .intent
             .clone()
-            .filter(|intent| intent.goal.disrupts() && node.answered.is_none())
+            .filter(|intent| intent.goal.disrupts() && node.result.is_none())
         else {
             return Err(stale(format!("{name} has no action in progress to revert")));
         };
         let node = state.node_mut(name)?;
         node.generation = node.generation.next();
-        node.answered = None;
+        node.result = None;
         node.intent = Some(Intent {
             generation: node.generation,
             goal: Goal::Revert,

@@ -9,8 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{NodeName, PlanId};
 use crate::plans::progress;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::{move_node, operator_changed, progress, wrong, wrong_node};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::{
+    bump_revision, progress, transition_node, wrong_node_status, wrong_status,
+};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -21,31 +23,35 @@ pub struct SkipNode {
 }
 
 impl Apply for SkipNode {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let (id, name) = (self.plan, &self.node);
         let plan = state.plan(id)?;
-        if !plan.status.is_live() {
-            return Err(wrong(id, &plan.status, "skip a node"));
+        if !plan.status.is_active() {
+            return Err(wrong_status(id, &plan.status, "skip a node"));
         }
         let status = progress(state, id, name)?.status.clone();
         if matches!(status, progress::Status::Skipped { .. }) {
             return Ok(Reply::Unchanged);
         }
-        if !plan.may_leave_behind() {
-            return Err(wrong_node(name, &status, "be skipped in a hard fork"));
+        if !plan.may_skip_nodes() {
+            return Err(wrong_node_status(
+                name,
+                &status,
+                "be skipped in a hard fork",
+            ));
         }
         let reason = context
             .reason
             .unwrap_or("skipped by an operator")
             .to_owned();
         if status.skip(reason.clone()).is_err() {
-            return Err(wrong_node(name, &status, "be skipped"));
+            return Err(wrong_node_status(name, &status, "be skipped"));
         }
-        move_node(state, context, id, name, |status| status.skip(reason))?;
-        operator_changed(state, id)
+        transition_node(state, context, id, name, |status| status.skip(reason))?;
+        bump_revision(state, id)
     }
 }

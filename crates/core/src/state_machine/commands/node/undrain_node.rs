@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::NodeName;
 use crate::journal::fact::Fact;
-use crate::plans::spec::{Kind, Until};
+use crate::plans::spec::{DrainExpiry, Kind};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -19,8 +19,8 @@ pub struct UndrainNode {
 }
 
 impl Apply for UndrainNode {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -40,7 +40,7 @@ impl Apply for UndrainNode {
             0 => 0,
             _ => now_ms.saturating_add(after_ms),
         };
-        let until = Until {
+        let until = DrainExpiry {
             run_ms: after(state.run_ms()),
             wall_ms: after(state.head.clock.wall_ms),
         };

@@ -12,10 +12,10 @@ use crate::base::ids::PlanId;
 use crate::journal::fact::Fact;
 use crate::plans::approval::{Approval, statement};
 use crate::plans::plan::Status;
-use crate::releases::certificate::is_by;
+use crate::releases::certificate::verify_signature;
 use crate::state_machine::apply::Context;
 use crate::state_machine::approvals;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -29,8 +29,8 @@ pub struct ApprovePlan {
 }
 
 impl Apply for ApprovePlan {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -67,7 +67,7 @@ impl Apply for ApprovePlan {
         if plan.creator == state.name_of(context.actor) {
             return refused("the creator of a plan cannot approve it");
         }
-        let participants = approvals::participants(state, plan);
+        let participants = approvals::scope_approvers(state, plan);
         if !participants.is_empty() && !participants.contains(id) {
             let names: Vec<&str> = participants.iter().map(String::as_str).collect();
             return refused(&format!(
@@ -80,7 +80,7 @@ impl Apply for ApprovePlan {
         let (release, data) = (plan.release.as_ref(), plan.data.as_ref());
         let statement = release.map(|of| statement(cluster, plan.id, plan.revision, of, data));
         let statement = statement.unwrap_or_default();
-        if !is_by(
+        if !verify_signature(
             key.as_bytes(),
             statement.as_bytes(),
             self.signature.as_bytes(),
@@ -89,7 +89,7 @@ impl Apply for ApprovePlan {
         }
         // Count each key once, so that one approver cannot supply several approvals through several
         // tokens.
-        if approvals::given(state, plan).any(|approval| approval.key == key) {
+        if approvals::valid(state, plan).any(|approval| approval.key == key) {
             return Ok(Reply::Unchanged);
         }
         let approval = Approval {

@@ -11,8 +11,8 @@ use crate::journal::fact::Fact;
 use crate::plans::plan::{Direction, Status};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::{move_plan, operator_changed, wrong};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::{bump_revision, transition_plan, wrong_status};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -22,8 +22,8 @@ pub struct CancelPlan {
 }
 
 impl Apply for CancelPlan {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> commands::Class {
@@ -37,7 +37,7 @@ impl Apply for CancelPlan {
             return Ok(Reply::Unchanged);
         }
         match plan.status {
-            Status::Pending => move_plan(state, context, id, |plan| plan.cancelled())?,
+            Status::Pending => transition_plan(state, context, id, |plan| plan.cancelled())?,
             Status::InProgress
             | Status::Paused {
                 of: Direction::Forward,
@@ -48,8 +48,8 @@ impl Apply for CancelPlan {
                 plan.notice_until_run_ms = None;
                 context.facts.push(Fact::PlanCancelling { plan: id });
             }
-            _ => return Err(wrong(id, &plan.status, "be cancelled")),
+            _ => return Err(wrong_status(id, &plan.status, "be cancelled")),
         }
-        operator_changed(state, id)
+        bump_revision(state, id)
     }
 }

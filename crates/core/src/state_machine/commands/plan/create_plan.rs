@@ -4,23 +4,23 @@ use crate::base::limits::PENDING_PLANS_MAX;
 use crate::base::version::Cluster;
 use crate::plans::plan::{Plan, Status};
 pub use crate::plans::spec::Spec as CreatePlan;
-use crate::plans::spec::{Kind, Spec, Until};
+use crate::plans::spec::{DrainExpiry, Kind, Spec};
 use crate::state_machine::apply::Context;
 use crate::state_machine::approvals;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::pending::{expire_pending, has_expired};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::request::check_request;
-use crate::state_machine::starting::add;
+use crate::state_machine::starting::add_plan;
 use crate::state_machine::state::{Reply, State};
 
 impl Apply for Spec {
     fn since(&self) -> Cluster {
-        self.data.since()
+        self.data.min_cluster_version()
     }
 
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -35,22 +35,22 @@ impl Apply for Spec {
             drain_ms,
             data,
         } = self;
-        let strategy = strategy.clone().completed();
+        let strategy = strategy.clone().normalized();
         let kind = self.kind();
         if kind == Kind::Update {
-            approvals::check_maker(state, context.actor)?;
+            approvals::check_creator(state, context.actor)?;
         }
         check_request(state, release.as_ref(), nodes.as_ref(), &strategy)?;
         let now_wall_ms = state.head.clock.wall_ms;
-        let waits =
+        let is_pending =
             |plan: &&Plan| plan.status == Status::Pending && !has_expired(plan, now_wall_ms);
-        if state.plans.open().filter(waits).count() >= PENDING_PLANS_MAX {
+        if state.plans.open().filter(is_pending).count() >= PENDING_PLANS_MAX {
             return Err(Refusal::TooManyPending {
                 limit: PENDING_PLANS_MAX,
             });
         }
         expire_pending(state, context);
-        let id = add(
+        let id = add_plan(
             state,
             context,
             kind,
@@ -61,7 +61,7 @@ impl Apply for Spec {
         state.plan_mut(id)?.data = Some(data.clone()).filter(|data| !data.is_default());
         if let Some(drain_ms) = drain_ms {
             let why = context.reason.map(str::to_owned);
-            let until = Until {
+            let until = DrainExpiry {
                 run_ms: state.run_ms().saturating_add(*drain_ms),
                 wall_ms: now_wall_ms.saturating_add(*drain_ms),
             };

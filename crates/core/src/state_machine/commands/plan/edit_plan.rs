@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::address::without_secrets;
+use crate::base::address::redact_url;
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::limits::EDITS_KEPT;
@@ -13,12 +13,12 @@ use crate::fleet::node::Node;
 use crate::journal::fact::Fact;
 use crate::plans::deadlines::Deadlines;
 use crate::plans::edit::Edit;
-use crate::plans::origins::archive_at;
+use crate::plans::origins::archive_digest;
 use crate::plans::plan::{Plan, Status};
 use crate::plans::spec::Release;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::{operator_changed, wrong};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::{bump_revision, wrong_status};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::request::{check_url, check_window};
 use crate::state_machine::starting::stage;
@@ -44,15 +44,15 @@ pub struct Source {
 }
 
 impl Apply for EditPlan {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let (id, deadlines) = (self.plan, &self.deadlines);
         let plan = state.plan(id)?;
         if plan.status.is_final() {
-            return Err(wrong(id, &plan.status, "be edited"));
+            return Err(wrong_status(id, &plan.status, "be edited"));
         }
         let mut changes = plan.strategy.deadlines.changes(deadlines);
         let corrected = self.corrected(plan)?;
@@ -70,13 +70,14 @@ impl Apply for EditPlan {
         strategy.deadlines = deadlines.clone();
         check_window(&strategy)?;
         let mut other_file = false;
-        if let Some((was, is)) = plan.release.as_ref().zip(corrected.as_ref()) {
-            check_url(state, &is.url)?;
-            other_file = is.sha256 != was.sha256 || archive_at(&is.url) != archive_at(&was.url);
+        if let Some((old, new)) = plan.release.as_ref().zip(corrected.as_ref()) {
+            check_url(state, &new.url)?;
+            other_file =
+                new.sha256 != old.sha256 || archive_digest(&new.url) != archive_digest(&old.url);
             if other_file {
-                check_other_file(state, context, plan, is)?;
+                check_file_change(state, context, plan, new)?;
             }
-            changes.extend(told(was, is));
+            changes.extend(describe_source_changes(old, new));
         }
 
         let (by, wall_ms) = (state.name_of(context.actor), state.head.clock.wall_ms);
@@ -97,17 +98,17 @@ impl Apply for EditPlan {
             wall_ms,
             changes: changes.clone(),
         });
-        give_times(state, id, deadlines);
+        update_intent_deadlines(state, id, deadlines);
         if let Some(release) = corrected {
             state.plan_mut(id)?.release = Some(release);
-            fetch_anew(state, id)?;
+            restart_staging(state, id)?;
         }
         context.facts.push(Fact::PlanEdited {
             plan: id,
             changes,
             other_file,
         });
-        operator_changed(state, id)
+        bump_revision(state, id)
     }
 }
 
@@ -117,14 +118,14 @@ impl EditPlan {
         let Some(Source { url, sha256 }) = self.source.clone() else {
             return Ok(None);
         };
-        let was = plan.release.as_ref();
-        let was = was.ok_or(Refusal::NothingFetched { plan: plan.id })?;
-        let is = Release {
+        let old = plan.release.as_ref();
+        let old = old.ok_or(Refusal::NothingFetched { plan: plan.id })?;
+        let new = Release {
             url,
             sha256,
-            ..was.clone()
+            ..old.clone()
         };
-        Ok(Some(is).filter(|is| is != was))
+        Ok(Some(new).filter(|new| new != old))
     }
 }
 
@@ -132,7 +133,7 @@ impl EditPlan {
 ///
 /// Only a pending plan can. Approvals are counted when a plan starts, so a later switch would
 /// install a file that was never approved.
-fn check_other_file(
+fn check_file_change(
     state: &State,
     context: &Context<'_>,
     plan: &Plan,
@@ -144,24 +145,24 @@ fn check_other_file(
             version: release.version.to_string(),
         });
     }
-    approvals::check_maker(state, context.actor)?;
+    approvals::check_creator(state, context.actor)?;
     quarantine::check(state, release)
 }
 
 /// Describes the changes to the URL and digest, for the edit history and the journal.
-fn told(was: &Release, is: &Release) -> impl Iterator<Item = String> {
-    let (from, to) = (without_secrets(&was.url), without_secrets(&is.url));
-    let url = (was.url != is.url).then(|| format!("url {from} → {to}"));
-    let (from, to) = (was.sha256.short(), is.sha256.short());
-    let sha256 = (was.sha256 != is.sha256).then(|| format!("sha256 {from} → {to}"));
+fn describe_source_changes(old: &Release, new: &Release) -> impl Iterator<Item = String> {
+    let (from, to) = (redact_url(&old.url), redact_url(&new.url));
+    let url = (old.url != new.url).then(|| format!("url {from} → {to}"));
+    let (from, to) = (old.sha256.short(), new.sha256.short());
+    let sha256 = (old.sha256 != new.sha256).then(|| format!("sha256 {from} → {to}"));
     url.into_iter().chain(sha256)
 }
 
 /// Copies the new timeouts into the plan's unfinished intents, which is where hosts read them.
-fn give_times(state: &mut State, id: PlanId, deadlines: &Deadlines) {
+fn update_intent_deadlines(state: &mut State, id: PlanId, deadlines: &Deadlines) {
     for node in state.nodes.values_mut() {
         let intent = node.intent.as_mut().filter(|intent| intent.plan == id);
-        if let Some(intent) = intent.filter(|_| node.answered.is_none()) {
+        if let Some(intent) = intent.filter(|_| node.result.is_none()) {
             intent.deadlines = match intent.goal {
                 Goal::Rollback { .. } => deadlines.for_rollback(),
                 _ => deadlines.clone(),
@@ -172,9 +173,9 @@ fn give_times(state: &mut State, id: PlanId, deadlines: &Deadlines) {
 
 /// Restarts staging on every host that is still fetching the release, with a new generation and a
 /// full timeout.
-fn fetch_anew(state: &mut State, id: PlanId) -> Result<(), Refusal> {
+fn restart_staging(state: &mut State, id: PlanId) -> Result<(), Refusal> {
     let fetches = |node: &&Node| {
-        let intent = node.intent.as_ref().filter(|_| node.is_unanswered());
+        let intent = node.intent.as_ref().filter(|_| node.has_pending_intent());
         intent.is_some_and(|intent| intent.plan == id && matches!(intent.goal, Goal::Stage { .. }))
     };
     let fetching = state.nodes.values().filter(fetches);
@@ -182,9 +183,9 @@ fn fetch_anew(state: &mut State, id: PlanId) -> Result<(), Refusal> {
     let run_ms = state.run_ms();
     for name in fetching {
         let plan = state.plan_mut(id)?;
-        let waits = plan.nodes.get_mut(&name);
+        let entry = plan.nodes.get_mut(&name);
         // Leave out nodes that were skipped or have failed.
-        let Some(progress) = waits.filter(|progress| progress.status.stage().is_ok()) else {
+        let Some(progress) = entry.filter(|progress| progress.status.stage().is_ok()) else {
             continue;
         };
         (progress.since_run_ms, plan.progressed_run_ms) = (run_ms, run_ms);

@@ -11,11 +11,11 @@ use crate::plans::approval::Approval;
 use crate::plans::plan::Status;
 use crate::plans::spec::Kind;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::pending::{expire_pending, has_expired};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::request::check_request;
-use crate::state_machine::starting::{apart, lead_to, ready_to_start, start};
+use crate::state_machine::starting::{check_no_conflict, check_ready_to_start, set_targets, start};
 use crate::state_machine::state::{Reply, State};
 use crate::state_machine::{approvals, no_return, preconditions, restart};
 
@@ -31,8 +31,8 @@ pub struct ExecutePlan {
 }
 
 impl Apply for ExecutePlan {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -48,9 +48,9 @@ impl Apply for ExecutePlan {
         let mut plan = state.plan(id)?.clone();
         if let Some(release) = &mut plan.release {
             release.irreversible |=
-                no_return::is_inherited(state, release, plan.asked_nodes.as_ref());
+                no_return::is_inherited(state, release, plan.requested_nodes.as_ref());
         }
-        if plan.executed_wall_ms.is_some() && plan.status.is_live() {
+        if plan.executed_wall_ms.is_some() && plan.status.is_active() {
             return Ok(Reply::Unchanged);
         }
         if plan.status != Status::Pending {
@@ -75,17 +75,17 @@ impl Apply for ExecutePlan {
             });
         }
         let names = plan
-            .asked_nodes
+            .requested_nodes
             .clone()
             .unwrap_or_else(|| state.nodes.keys().cloned().collect());
-        apart(state, plan.kind, &plan.strategy, &names)?;
-        let (release, nodes) = (plan.release.as_ref(), plan.asked_nodes.as_ref());
+        check_no_conflict(state, plan.kind, &plan.strategy, &names)?;
+        let (release, nodes) = (plan.release.as_ref(), plan.requested_nodes.as_ref());
         preconditions::epoch_fence(state, &plan)?;
         if basis.is_some_and(|basis| Some(basis) != preconditions::basis(state, nodes)) {
             return Err(Refusal::PreviewOutdated);
         }
         check_request(state, release, nodes, &plan.strategy)?;
-        ready_to_start(state, &names)?;
+        check_ready_to_start(state, &names)?;
         let targets = match plan.kind {
             Kind::Restart => restart::targets(state, &names)?,
             Kind::Update | Kind::Drain | Kind::Rollback => BTreeMap::new(),
@@ -93,11 +93,11 @@ impl Apply for ExecutePlan {
         // Check approvals last, so that an operator does not collect them only to be rejected for
         // another reason.
         approvals::check(state, &plan)?;
-        let given: Vec<Approval> = approvals::given(state, &plan).cloned().collect();
-        let kept = state.plan_mut(id)?;
-        (kept.approvals, kept.release) = (given, plan.release);
+        let given: Vec<Approval> = approvals::valid(state, &plan).cloned().collect();
+        let stored = state.plan_mut(id)?;
+        (stored.approvals, stored.release) = (given, plan.release);
         expire_pending(state, context);
-        lead_to(state, id, targets)?;
+        set_targets(state, id, targets)?;
         start(state, context, id, &names)?;
         Ok(Reply::Plan {
             id,

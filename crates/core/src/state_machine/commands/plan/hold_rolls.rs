@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::journal::fact::Fact;
 use crate::plans::hold::Hold;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -17,8 +17,8 @@ pub struct HoldRolls {
 }
 
 impl Apply for HoldRolls {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {

@@ -9,8 +9,8 @@ use crate::base::ids::PlanId;
 use crate::journal::fact::Fact;
 use crate::plans::gates::Gate;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::{operator_changed, wrong};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::{bump_revision, wrong_status};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -24,8 +24,8 @@ pub struct OverrideGate {
 }
 
 impl Apply for OverrideGate {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -39,7 +39,7 @@ impl Apply for OverrideGate {
         }
         let plan = state.plan(id)?;
         if plan.status.is_final() {
-            return Err(wrong(id, &plan.status, "have a check overridden"));
+            return Err(wrong_status(id, &plan.status, "have a check overridden"));
         }
         let overridden = &mut state.plan_mut(id)?.overridden;
         let changed = if withdrawn {
@@ -55,6 +55,6 @@ impl Apply for OverrideGate {
             gate,
             withdrawn,
         });
-        operator_changed(state, id)
+        bump_revision(state, id)
     }
 }

@@ -4,12 +4,12 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::PlanId;
-use crate::journal::record::who;
+use crate::journal::record::actor_name;
 use crate::plans::plan::Status;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::{move_plan, operator_changed};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::{bump_revision, transition_plan};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -19,8 +19,8 @@ pub struct PausePlan {
 }
 
 impl Apply for PausePlan {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> commands::Class {
@@ -36,14 +36,14 @@ impl Apply for PausePlan {
         let quorum_lost = plan.notice_until_run_ms.is_some();
         let actor = state.name_of(context.actor);
         let detail = match context.reason {
-            Some(reason) => format!("{reason} ({})", who(&actor)),
-            None => state.stored_text().paused_by(who(&actor)),
+            Some(reason) => format!("{reason} ({})", actor_name(&actor)),
+            None => state.stored_text().paused_by(actor_name(&actor)),
         };
-        move_plan(state, context, id, |plan| {
+        transition_plan(state, context, id, |plan| {
             plan.pause(quorum_lost)?;
             plan.detail = Some(detail);
             Ok(())
         })?;
-        operator_changed(state, id)
+        bump_revision(state, id)
     }
 }

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
-use crate::journal::record::who;
+use crate::journal::record::actor_name;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::held;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
@@ -20,8 +20,8 @@ pub struct ReleaseHold {
 }
 
 impl Apply for ReleaseHold {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -30,10 +30,14 @@ impl Apply for ReleaseHold {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let own = state.name_of(context.actor);
-        let named = |by: &String| self.of.as_ref().map_or(*by == own, |of| who(by) == of);
-        let is_meant = |by: &String| self.all || named(by);
+        let named = |by: &String| {
+            self.of
+                .as_ref()
+                .map_or(*by == own, |of| actor_name(by) == of)
+        };
+        let is_selected = |by: &String| self.all || named(by);
         let found = held::holds(state).map(|(by, _)| by.clone());
-        let (ended, others): (Vec<String>, Vec<String>) = found.partition(is_meant);
+        let (ended, others): (Vec<String>, Vec<String>) = found.partition(is_selected);
         if ended.is_empty() {
             return if others.is_empty() {
                 Ok(Reply::Unchanged)

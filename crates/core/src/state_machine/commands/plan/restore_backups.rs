@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::roll_back_plan::{add_way_back, still_on};
+use super::roll_back_plan::{add_rollback_plan, targets_unchecked};
 use crate::base::ids::{NodeName, PlanId};
 use crate::fleet::node::Node;
 use crate::journal::fact::Fact;
@@ -16,8 +16,8 @@ use crate::plans::plan::Plan;
 use crate::plans::progress::Status;
 use crate::plans::spec::Binary;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
-use crate::state_machine::edges::wrong;
+use crate::state_machine::commands::{Apply, Class, Proposer};
+use crate::state_machine::edges::wrong_status;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::starting::start;
 use crate::state_machine::state::{Reply, State};
@@ -29,8 +29,8 @@ pub struct RestoreBackups {
 }
 
 impl Apply for RestoreBackups {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -41,14 +41,14 @@ impl Apply for RestoreBackups {
         let old = state.plan(self.plan)?.clone();
         let backups = backups(state, &old)?;
         if !old.status.is_final() {
-            return Err(wrong(
+            return Err(wrong_status(
                 old.id,
                 &old.status,
                 "be restored from backups; cancel it first",
             ));
         }
         let targets = targets(state, &old);
-        let (plan, names) = add_way_back(state, context, &old, targets)?;
+        let (plan, names) = add_rollback_plan(state, context, &old, targets)?;
         for (node, backup) in backups {
             if let Some(progress) = state.plan_mut(plan)?.nodes.get_mut(&node) {
                 progress.backup = Some(backup.clone());
@@ -69,7 +69,7 @@ impl Apply for RestoreBackups {
 /// them has no backup.
 pub fn backups(state: &State, old: &Plan) -> Result<BTreeMap<NodeName, String>, Refusal> {
     let plan = old.id;
-    if let Some(update) = old.takes_back {
+    if let Some(update) = old.rolls_back {
         return Err(Refusal::TookBack { plan, update });
     }
     let targets = targets(state, old);
@@ -78,7 +78,7 @@ pub fn backups(state: &State, old: &Plan) -> Result<BTreeMap<NodeName, String>, 
     }
     if let Some(later) = targets
         .keys()
-        .filter_map(|node| brought_again(state, old, node))
+        .filter_map(|node| reinstalled_by(state, old, node))
         .max()
     {
         return Err(Refusal::RolledAgain { plan, later });
@@ -99,9 +99,9 @@ pub fn backups(state: &State, old: &Plan) -> Result<BTreeMap<NodeName, String>, 
 ///
 /// The old plan's backups are then out of date. Restoring them, for example with a command from the
 /// shell history, would lose everything written between the two updates.
-fn brought_again(state: &State, old: &Plan, node: &NodeName) -> Option<PlanId> {
+fn reinstalled_by(state: &State, old: &Plan, node: &NodeName) -> Option<PlanId> {
     let release = old.release.as_ref()?.sha256;
-    let brings = |plan: &&Plan| {
+    let reinstalls = |plan: &&Plan| {
         let before = plan
             .nodes
             .get(node)
@@ -116,13 +116,13 @@ fn brought_again(state: &State, old: &Plan, node: &NodeName) -> Option<PlanId> {
         .values()
         .rev()
         .take_while(|plan| plan.id > old.id);
-    later.find(brings).map(|plan| plan.id)
+    later.find(reinstalls).map(|plan| plan.id)
 }
 
 /// Returns the rollback target of each node to restore. Includes nodes on which an earlier attempt
 /// installed the old binary but left the database unhealthy.
 fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
-    let mut targets = still_on(state, old);
+    let mut targets = targets_unchecked(state, old);
     for (name, progress, node) in old.nodes.join(&state.nodes) {
         if failed_restore(state, node).is_some_and(|(update, _)| update == old.id) {
             targets.extend(
@@ -146,7 +146,7 @@ pub fn failed_restore<'a>(state: &'a State, node: &Node) -> Option<(PlanId, &'a 
     let mut own = plans.filter_map(|plan| Some((plan, plan.nodes.get(&node.name)?)));
     let (plan, progress) = own.find(|(_, progress)| progress.permitted)?;
     let unfinished = plan
-        .restores(&node.name)
+        .backup_to_restore(&node.name)
         .filter(|_| progress.status != Status::Updated && !progress.has_served);
-    Some((unfinished.and(plan.takes_back)?, &progress.status))
+    Some((unfinished.and(plan.rolls_back)?, &progress.status))
 }

@@ -5,8 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::PlanId;
 use crate::plans::plan::{Direction, Status};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::{move_plan, operator_changed, turn_by_hand, wrong};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::{
+    begin_manual_rollback, bump_revision, transition_plan, wrong_status,
+};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -19,8 +21,8 @@ pub struct ResumePlan {
 }
 
 impl Apply for ResumePlan {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -31,37 +33,37 @@ impl Apply for ResumePlan {
         let run_ms = state.run_ms();
         let plan = state.plan(id)?;
         let Status::Paused { of, quorum_lost } = plan.status else {
-            if plan.status.is_live() && direction.is_none() {
+            if plan.status.is_active() && direction.is_none() {
                 return Ok(Reply::Unchanged);
             }
-            return Err(wrong(id, &plan.status, "be resumed"));
+            return Err(wrong_status(id, &plan.status, "be resumed"));
         };
-        if quorum_lost && direction.is_none() && plan.can_turn() {
+        if quorum_lost && direction.is_none() && plan.can_roll_back() {
             return Err(Refusal::DirectionNeeded { plan: id });
         }
         match (of, direction.unwrap_or(of)) {
             (Direction::Back, Direction::Forward) => {
-                return Err(wrong(
+                return Err(wrong_status(
                     id,
                     &plan.status,
                     "be resumed forward once its rollback has started",
                 ));
             }
             (Direction::Forward, Direction::Back) => {
-                if !plan.can_turn() {
-                    return Err(wrong(id, &plan.status, "be rolled back"));
+                if !plan.can_roll_back() {
+                    return Err(wrong_status(id, &plan.status, "be rolled back"));
                 }
-                turn_by_hand(state, context, id)?;
+                begin_manual_rollback(state, context, id)?;
             }
-            (_, direction) => move_plan(state, context, id, |plan| {
+            (_, direction) => transition_plan(state, context, id, |plan| {
                 plan.resume(direction)?;
                 plan.detail = None;
-                if let Some(turn) = &mut plan.turn {
+                if let Some(turn) = &mut plan.rollback {
                     turn.since_run_ms = run_ms;
                 }
                 Ok(())
             })?,
         }
-        operator_changed(state, id)
+        bump_revision(state, id)
     }
 }

@@ -10,17 +10,19 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::version::Cluster;
 use crate::plans::data_policy::DataPolicy;
-use crate::plans::plan::{Direction, Plan, Scope, Status, Turn};
+use crate::plans::plan::{Direction, Plan, RollbackCause, Scope, Status};
 use crate::plans::progress;
 use crate::plans::progress::Progress;
 use crate::plans::spec::{Binary, Kind};
 use crate::plans::strategy::{OnQuorumLoss, Strategy};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
-use crate::state_machine::edges::{operator_changed, turn_by_hand, wrong};
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::edges::{begin_manual_rollback, bump_revision, wrong_status};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::request::check_budget;
-use crate::state_machine::starting::{add, apart, lead_to, ready_to_start, start};
+use crate::state_machine::starting::{
+    add_plan, check_no_conflict, check_ready_to_start, set_targets, start,
+};
 use crate::state_machine::state::{Reply, State};
 use crate::state_machine::{commands, no_return};
 
@@ -36,11 +38,11 @@ pub struct RollBackPlan {
 
 impl Apply for RollBackPlan {
     fn since(&self) -> Cluster {
-        self.data.since()
+        self.data.min_cluster_version()
     }
 
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> commands::Class {
@@ -50,37 +52,39 @@ impl Apply for RollBackPlan {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let (id, only) = (self.plan, self.nodes.as_ref());
         let plan = state.plan(id)?.clone();
-        check_named(&plan, only)?;
+        check_node_subset(&plan, only)?;
         let all = matches!(
-            &plan.turn,
-            Some(Turn {
+            &plan.rollback,
+            Some(RollbackCause {
                 scope: Scope::All,
                 ..
             })
         );
         match plan.status {
-            Status::Pending => Err(wrong(id, &plan.status, "be rolled back")),
+            Status::Pending => Err(wrong_status(id, &plan.status, "be rolled back")),
             Status::RollingBack if all && self.data.is_default() => Ok(Reply::Unchanged),
             Status::RollingBack if all => self.record_policy(state),
             Status::Paused {
                 of: Direction::Back,
                 ..
-            } if all => Err(wrong(
+            } if all => Err(wrong_status(
                 id,
                 &plan.status,
                 "be rolled back again; resume it to continue the rollback",
             )),
-            Status::InProgress | Status::Paused { .. } | Status::RollingBack if plan.can_turn() => {
-                turn_by_hand(state, context, id)?;
+            Status::InProgress | Status::Paused { .. } | Status::RollingBack
+                if plan.can_roll_back() =>
+            {
+                begin_manual_rollback(state, context, id)?;
                 self.record_policy(state)
             }
-            Status::InProgress | Status::Paused { .. } | Status::RollingBack => Err(wrong(
+            Status::InProgress | Status::Paused { .. } | Status::RollingBack => Err(wrong_status(
                 id,
                 &plan.status,
                 "be rolled back because it is not an update or a restart; cancel it instead",
             )),
             Status::Completed | Status::Failed | Status::RolledBack | Status::Cancelled => {
-                take_back(state, context, &plan, only, &self.data)
+                start_rollback_plan(state, context, &plan, only, &self.data)
             }
         }
     }
@@ -90,12 +94,12 @@ impl RollBackPlan {
     fn record_policy(&self, state: &mut State) -> Result<Reply, Refusal> {
         let policy = Some(self.data.clone()).filter(|data| !data.is_default());
         state.plan_mut(self.plan)?.rollback_data = policy;
-        operator_changed(state, self.plan)
+        bump_revision(state, self.plan)
     }
 }
 
 /// Validates the requested subset of nodes. An active plan can be rolled back only as a whole.
-fn check_named(plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(), Refusal> {
+fn check_node_subset(plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(), Refusal> {
     let Some(only) = only else {
         return Ok(());
     };
@@ -111,7 +115,7 @@ fn check_named(plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(), Ref
     if plan.status.is_final() {
         Ok(())
     } else {
-        Err(wrong(
+        Err(wrong_status(
             plan.id,
             &plan.status,
             "be partially rolled back while it is active",
@@ -120,7 +124,7 @@ fn check_named(plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(), Ref
 }
 
 /// Creates and starts a `Rollback` plan that undoes `old`, which has ended.
-pub fn take_back(
+pub fn start_rollback_plan(
     state: &mut State,
     context: &mut Context<'_>,
     old: &Plan,
@@ -129,14 +133,14 @@ pub fn take_back(
 ) -> Result<Reply, Refusal> {
     // Rolling back a rollback would reinstall the release without approvals or a data-directory
     // copy.
-    if let Some(update) = old.takes_back {
+    if let Some(update) = old.rolls_back {
         let plan = old.id;
         return Err(Refusal::TookBack { plan, update });
     }
     no_return::check(state, old)?;
     let mut targets = targets(state, old);
     targets.retain(|name, _| only.is_none_or(|only| only.contains(name)));
-    let (id, names) = add_way_back(state, context, old, targets)?;
+    let (id, names) = add_rollback_plan(state, context, old, targets)?;
     if state.head.version >= Cluster::SECOND {
         state.plan_mut(id)?.data = Some(data.clone());
     }
@@ -145,14 +149,14 @@ pub fn take_back(
 }
 
 /// Adds a pending `Rollback` plan after checking that it can start. Returns its ID and its nodes.
-pub fn add_way_back(
+pub fn add_rollback_plan(
     state: &mut State,
     context: &mut Context<'_>,
     old: &Plan,
     targets: BTreeMap<NodeName, Binary>,
 ) -> Result<(PlanId, BTreeSet<NodeName>), Refusal> {
     let names: BTreeSet<NodeName> = targets.keys().cloned().collect();
-    apart(state, Kind::Rollback, &old.strategy, &names)?;
+    check_no_conflict(state, Kind::Rollback, &old.strategy, &names)?;
     if targets.is_empty() {
         return Err(Refusal::NothingToRollBack { plan: old.id });
     }
@@ -172,8 +176,8 @@ pub fn add_way_back(
         strategy.min_available = None;
     }
     check_budget(state, &strategy)?;
-    ready_to_start(state, &names)?;
-    let id = add(
+    check_ready_to_start(state, &names)?;
+    let id = add_plan(
         state,
         context,
         Kind::Rollback,
@@ -181,8 +185,8 @@ pub fn add_way_back(
         Some(names.clone()),
         strategy,
     );
-    state.plan_mut(id)?.takes_back = Some(old.id);
-    lead_to(state, id, targets)?;
+    state.plan_mut(id)?.rolls_back = Some(old.id);
+    set_targets(state, id, targets)?;
     Ok((id, names))
 }
 
@@ -204,23 +208,23 @@ pub fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     if no_return::check(state, old).is_err() {
         return BTreeMap::new();
     }
-    still_on(state, old)
+    targets_unchecked(state, old)
 }
 
 /// Like `targets`, but ignores the point of no return.
 ///
 /// A node is selected by its running binary, then by its installed binary, and if neither is known,
 /// by its status in the plan.
-pub fn still_on(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
-    let goes_back = |(name, progress): (&NodeName, &Progress)| {
+pub fn targets_unchecked(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
+    let rollback_target_of = |(name, progress): (&NodeName, &Progress)| {
         let node = state.nodes.get(name)?;
         let target = progress.rollback_target.clone()?;
-        let put_there = old.target_of(name)?;
-        let is_on_it = match node.database.digest.or(node.database.installed) {
-            Some(digest) => digest == put_there.digest,
+        let plan_target = old.target_of(name)?;
+        let is_on_target = match node.database.digest.or(node.database.installed) {
+            Some(digest) => digest == plan_target.digest,
             None => progress.status == progress::Status::Updated,
         };
-        (is_on_it && target.digest != put_there.digest).then(|| (name.clone(), target))
+        (is_on_target && target.digest != plan_target.digest).then(|| (name.clone(), target))
     };
-    old.nodes.iter().filter_map(goes_back).collect()
+    old.nodes.iter().filter_map(rollback_target_of).collect()
 }

@@ -10,27 +10,27 @@ use crate::journal::fact::Fact;
 use crate::plans::spec::Release;
 use crate::releases::repository::Metadata;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::quarantine;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeepMetadata {
+pub struct UpdateMetadata {
     pub metadata: Metadata,
 }
 
-impl Apply for KeepMetadata {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+impl Apply for UpdateMetadata {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { metadata } = self;
         let repository = state.repositories.get(&()).ok_or(Refusal::NoRepository)?;
-        let known = repository.metadata.versions;
+        let current = repository.metadata.versions;
         // Another member may have fetched and stored newer metadata in the meantime.
-        if metadata.versions == known || !metadata.versions.follows(&known) {
+        if metadata.versions == current || !metadata.versions.may_replace(&current) {
             return Ok(Reply::Unchanged);
         }
         let size = metadata.size() + repository.root.len();
@@ -38,22 +38,27 @@ impl Apply for KeepMetadata {
             let limit = METADATA_SIZE_MAX;
             return Err(Refusal::MetadataTooLarge { size, limit });
         }
-        let news = news(&repository.metadata, metadata);
+        let change_facts = change_facts(&repository.metadata, metadata);
         if let Some(repository) = state.repositories.get_mut(&()) {
             repository.metadata = metadata.clone();
         }
         context.facts.push(Fact::MetadataKept {
             versions: metadata.versions,
         });
-        context.facts.extend(news);
+        context.facts.extend(change_facts);
         quarantine::revoke(state, context, &metadata.revoked);
         Ok(Reply::Done)
     }
 }
 
 /// Returns journal facts for the releases and builder disputes that are new in `newer`.
-pub fn news(known: &Metadata, newer: &Metadata) -> Vec<Fact> {
-    let is_new = |release: &&Release| known.offers.iter().all(|old| old.version < release.version);
+pub fn change_facts(current: &Metadata, newer: &Metadata) -> Vec<Fact> {
+    let is_new = |release: &&Release| {
+        current
+            .offers
+            .iter()
+            .all(|old| old.version < release.version)
+    };
     let declared = newer
         .offers
         .iter()
@@ -65,7 +70,7 @@ pub fn news(known: &Metadata, newer: &Metadata) -> Vec<Fact> {
     let disputed = newer
         .disputed
         .iter()
-        .filter(|(sha256, _)| !known.disputed.contains_key(sha256));
+        .filter(|(sha256, _)| !current.disputed.contains_key(sha256));
     let disputed = disputed.map(|(sha256, dispute)| Fact::BuildersDisagree {
         version: dispute.version.clone(),
         sha256: *sha256,

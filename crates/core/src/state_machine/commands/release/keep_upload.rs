@@ -5,34 +5,34 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::limits::UPLOADS_MAX;
 use crate::journal::fact::Fact;
-use crate::plans::spec::{Release, Uploaded};
+use crate::plans::spec::{Release, UploadedRelease};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
 /// Replaces an earlier upload of the same version. Only the last `UPLOADS_MAX` uploads are kept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeepUpload {
+pub struct RecordUpload {
     pub release: Release,
 }
 
-impl Apply for KeepUpload {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+impl Apply for RecordUpload {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { release } = self;
         let uploads = &mut state.uploads;
         let number = uploads.keys().next_back().map_or(0, |newest| newest + 1);
-        uploads.retain(|known| !known.release.is(&release.version));
-        uploads.insert(Uploaded {
+        uploads.retain(|upload| !upload.release.has_version(&release.version));
+        uploads.insert(UploadedRelease {
             number,
             plans_before: state.head.next_plan,
             release: release.clone(),
         });
-        uploads.retain(|known| known.number + UPLOADS_MAX > number);
+        uploads.retain(|upload| upload.number + UPLOADS_MAX > number);
         context.facts.push(Fact::ReleaseUploaded {
             version: release.version.to_string(),
             sha256: release.sha256,

@@ -16,16 +16,16 @@ use crate::plans::window::Window;
 use crate::releases::quarantine::Quarantine;
 use crate::scopes::RollbackPreference;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::plan::roll_back_plan::{take_back, targets};
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::plan::roll_back_plan::{start_rollback_plan, targets};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::edges::stale;
 use crate::state_machine::preference;
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::starting::no_live_plan;
+use crate::state_machine::starting::check_no_active_plan;
 use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaveRevoked {
+pub struct RollBackRevoked {
     /// The update that installed the release. The command is rejected if that plan is no longer the
     /// one due for rollback.
     pub plan: PlanId,
@@ -33,14 +33,14 @@ pub struct LeaveRevoked {
 
 /// When a node's automatic rollback can start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum When<'a> {
-    AtOnce,
+pub enum RollbackTiming<'a> {
+    Immediately,
     Within(&'a Window),
 }
 
-impl Apply for LeaveRevoked {
-    fn who(&self) -> Who<'_> {
-        Who::Leader
+impl Apply for RollBackRevoked {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -48,10 +48,11 @@ impl Apply for LeaveRevoked {
         let (plan, nodes) =
             due.ok_or_else(|| stale("no revoked release is due for rollback".to_owned()))?;
         let plan = plan.clone();
-        let reply = take_back(state, context, &plan, Some(&nodes), &DataPolicy::recovery())?;
+        let reply =
+            start_rollback_plan(state, context, &plan, Some(&nodes), &DataPolicy::recovery())?;
         let why = plan.release.as_ref().and_then(|release| {
-            let known = state.quarantine.get(&release.sha256)?;
-            Some(state.stored_text().quarantine(known))
+            let entry = state.quarantine.get(&release.sha256)?;
+            Some(state.stored_text().quarantine(entry))
         });
         if let Reply::Plan { id, .. } = reply {
             state.plan_mut(id)?.detail = why;
@@ -62,12 +63,12 @@ impl Apply for LeaveRevoked {
 
 /// Returns the update that is due for an automatic rollback now, and the nodes to roll back.
 pub fn due(state: &State) -> Option<(&Plan, BTreeSet<NodeName>)> {
-    no_live_plan(state).ok()?;
-    let is_time = |when: &When<'_>| match when {
-        When::AtOnce => true,
-        When::Within(window) => window.contains(state.head.clock.wall_ms),
+    check_no_active_plan(state).ok()?;
+    let is_time = |timing: &RollbackTiming<'_>| match timing {
+        RollbackTiming::Immediately => true,
+        RollbackTiming::Within(window) => window.contains(state.head.clock.wall_ms),
     };
-    let mut due = leaving(state).filter(|(_, _, when)| is_time(when));
+    let mut due = pending_rollbacks(state).filter(|(_, _, timing)| is_time(timing));
     let (plan, first, _) = due.next()?;
     let others = due.filter(|(other, _, _)| other.id == plan.id);
     Some((
@@ -78,11 +79,13 @@ pub fn due(state: &State) -> Option<(&Plan, BTreeSet<NodeName>)> {
 
 /// Returns each node that will be rolled back automatically, with the update that installed its
 /// revoked release.
-pub fn leaving(state: &State) -> impl Iterator<Item = (&Plan, NodeName, When<'_>)> {
+pub fn pending_rollbacks(
+    state: &State,
+) -> impl Iterator<Item = (&Plan, NodeName, RollbackTiming<'_>)> {
     let plans = state.plans.values().rev();
     plans.flat_map(move |plan| {
-        let nodes = can_leave(state, plan).into_iter();
-        nodes.filter_map(move |node| when(state, plan, &node).map(|when| (plan, node, when)))
+        let nodes = eligible_nodes(state, plan).into_iter();
+        nodes.filter_map(move |node| timing(state, plan, &node).map(|timing| (plan, node, timing)))
     })
 }
 
@@ -90,54 +93,54 @@ pub fn leaving(state: &State) -> impl Iterator<Item = (&Plan, NodeName, When<'_>
 ///
 /// Each node gets one attempt, so that a failing rollback does not repeat forever. A rollback that
 /// would restore another revoked release or discard client writes is left to an operator.
-fn can_leave(state: &State, plan: &Plan) -> Vec<NodeName> {
+fn eligible_nodes(state: &State, plan: &Plan) -> Vec<NodeName> {
     let is_revoked = |digest: &Digest| {
-        let known = state.quarantine.get(digest);
-        known.is_some_and(Quarantine::is_revoked)
+        let entry = state.quarantine.get(digest);
+        entry.is_some_and(Quarantine::is_revoked)
     };
-    let brought_it = plan
+    let installed_revoked = plan
         .release
         .as_ref()
         .is_some_and(|release| is_revoked(&release.sha256));
-    if !brought_it || !plan.written_since(&Scope::All).is_empty() {
+    if !installed_revoked || !plan.nodes_losing_writes(&Scope::All).is_empty() {
         return Vec::new();
     }
     let targets = targets(state, plan);
     if targets.values().any(|old| is_revoked(&old.digest)) {
         return Vec::new();
     }
-    let came_since = |name: &NodeName| {
+    let is_superseded = |name: &NodeName| {
         let mut later = state
             .plans
             .values()
             .rev()
             .take_while(|other| other.id > plan.id);
         later.any(|other| {
-            let is_tried = other.takes_back == Some(plan.id);
+            let is_tried = other.rolls_back == Some(plan.id);
             let node = other.nodes.get(name);
             node.is_some_and(|node| is_tried || (other.is_update() && node.permitted))
         })
     };
     targets
         .into_keys()
-        .filter(|name| !came_since(name))
+        .filter(|name| !is_superseded(name))
         .collect()
 }
 
 /// Returns when the node rolls back, or `None` if it needs an operator. All nodes of a hard fork
 /// get the same result, because they must not run different versions.
-fn when<'a>(state: &'a State, plan: &Plan, node: &NodeName) -> Option<When<'a>> {
-    let is_meant = |name: &NodeName| {
+fn timing<'a>(state: &'a State, plan: &Plan, node: &NodeName) -> Option<RollbackTiming<'a>> {
+    let is_selected = |name: &NodeName| {
         name == node || (plan.strategy.hard_fork && plan.nodes.contains_key(name))
     };
-    match preference::of(state, is_meant) {
-        Some(RollbackPreference::Automatic) => Some(When::AtOnce),
+    match preference::for_nodes(state, is_selected) {
+        Some(RollbackPreference::Automatic) => Some(RollbackTiming::Immediately),
         Some(RollbackPreference::Manual) => None,
         None => state
             .repositories
             .get(&())?
             .window
             .as_ref()
-            .map(When::Within),
+            .map(RollbackTiming::Within),
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::digest::Digest;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -16,8 +16,8 @@ pub struct LiftQuarantine {
 }
 
 impl Apply for LiftQuarantine {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -26,11 +26,11 @@ impl Apply for LiftQuarantine {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let sha256 = self.sha256;
-        let known = state.quarantine.get(&sha256);
-        let known = known.ok_or(Refusal::NotQuarantined { sha256 })?;
-        let version = known.version.clone();
-        if known.is_revoked() {
-            let why = known.to_string();
+        let entry = state.quarantine.get(&sha256);
+        let entry = entry.ok_or(Refusal::NotQuarantined { sha256 })?;
+        let version = entry.version.clone();
+        if entry.is_revoked() {
+            let why = entry.to_string();
             return Err(Refusal::Revoked { version, why });
         }
         state.quarantine.remove(&sha256);

@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
-use crate::journal::record::who;
+use crate::journal::record::actor_name;
 use crate::releases::quarantine::{Cause, Quarantine};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::quarantine;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
@@ -18,8 +18,8 @@ pub struct QuarantineRelease {
 }
 
 impl Apply for QuarantineRelease {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -27,7 +27,7 @@ impl Apply for QuarantineRelease {
             sha256: self.sha256,
             version: self.version.clone(),
             cause: Cause::Person {
-                name: who(&state.name_of(context.actor)).to_owned(),
+                name: actor_name(&state.name_of(context.actor)).to_owned(),
             },
             reason: context.reason.unwrap_or_default().to_owned(),
             since_wall_ms: state.head.clock.wall_ms,

@@ -11,11 +11,11 @@ use crate::plans::strategy::Strategy;
 use crate::policy::{Candidate, Policy, Reason};
 use crate::releases::repository::Repository;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::edges::stale;
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::request::{check_order, check_request};
-use crate::state_machine::starting::{add, ready_to_start, start};
+use crate::state_machine::request::{check_request, check_upgrade_path};
+use crate::state_machine::starting::{add_plan, check_ready_to_start, start};
 use crate::state_machine::state::{Reply, State};
 use crate::state_machine::{approvals, held, no_return};
 
@@ -27,8 +27,8 @@ pub struct RollNewest {
 }
 
 impl Apply for RollNewest {
-    fn who(&self) -> Who<'_> {
-        Who::Leader
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -41,8 +41,8 @@ impl Apply for RollNewest {
         };
         check_request(state, Some(&release), None, &strategy)?;
         let names = state.nodes.keys().cloned().collect();
-        ready_to_start(state, &names)?;
-        let id = add(state, context, Kind::Update, Some(release), None, strategy);
+        check_ready_to_start(state, &names)?;
+        let id = add_plan(state, context, Kind::Update, Some(release), None, strategy);
         start(state, context, id, &names)?;
         Ok(Reply::Plan { id, revision: 1 })
     }
@@ -56,12 +56,12 @@ pub fn offered(state: &State) -> Option<&Release> {
 fn newest_of<'a>(state: &State, repository: &'a Repository) -> Option<&'a Release> {
     let names = state.nodes.keys().cloned().collect();
     let mut offers = repository.offers();
-    offers.find(|release| check_order(state, release, &names).is_ok())
+    offers.find(|release| check_upgrade_path(state, release, &names).is_ok())
 }
 
 /// Returns the newest release and the reasons that block its automatic update. Returns `None` if
 /// automatic updates are disabled or there is nothing to install.
-pub fn against(state: &State) -> Option<(&Release, Vec<Reason>)> {
+pub fn blockers(state: &State) -> Option<(&Release, Vec<Reason>)> {
     let repository = state.repositories.get(&())?;
     repository.window.as_ref()?;
     let newest = offered(state)?;
@@ -82,13 +82,13 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
     let policy = Policy {
         cohorts: repository.cohorts.clone(),
         window: repository.window.clone(),
-        approvals: approvals::are_asked_for(state).into(),
+        approvals: approvals::are_required(state).into(),
     };
     let (advice, strategy) = (repository.advice(release), Strategy::default());
     let takes = policy
         .window
         .as_ref()
-        .map(|window| strategy.needs(window, moved, false));
+        .map(|window| strategy.required_window_time(window, moved, false));
     let mut reasons = policy.reasons(&Candidate {
         cohort: advice.and_then(|advice| advice.cohort.as_deref()),
         not_before_unix_ms: advice.and_then(|advice| advice.not_before_wall_ms),
@@ -99,15 +99,16 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         takes_ms: takes.map_or(0, |takes| takes.0),
         now_unix_ms: state.head.clock.wall_ms,
     });
-    let is_it = |other: Option<&Release>| other.is_some_and(|other| other.sha256 == release.sha256);
+    let is_same_release =
+        |other: Option<&Release>| other.is_some_and(|other| other.sha256 == release.sha256);
     let planned = state
         .plans
         .values()
         .rev()
-        .find(|plan| is_it(plan.release.as_ref()));
+        .find(|plan| is_same_release(plan.release.as_ref()));
     let request = check_request(state, Some(release), None, &strategy);
     let of_state = [
-        (!is_it(newest_of(state, repository))).then_some(Reason::NotNewest),
+        (!is_same_release(newest_of(state, repository))).then_some(Reason::NotNewest),
         planned.map(|plan| Reason::Planned(plan.id)),
         state.live_plan().map(|plan| Reason::Live(plan.id)),
         held::hold(state)
@@ -125,14 +126,15 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
 /// Returns the release that waits only for the update window or its earliest start time. Hosts
 /// prefetch it.
 pub fn awaited(state: &State) -> Option<&Release> {
-    let (newest, against) = against(state)?;
-    let passes = |reason: &Reason| matches!(reason, Reason::Outside(_) | Reason::TooEarly { .. });
-    (!against.is_empty() && against.iter().all(passes)).then_some(newest)
+    let (newest, blockers) = blockers(state)?;
+    let is_temporary =
+        |reason: &Reason| matches!(reason, Reason::Outside(_) | Reason::TooEarly { .. });
+    (!blockers.is_empty() && blockers.iter().all(is_temporary)).then_some(newest)
 }
 
 /// Returns the release to roll automatically now. A release that already has a plan is never due,
 /// so a failed update does not repeat.
 pub fn due(state: &State) -> Option<Release> {
-    let (newest, against) = against(state)?;
-    against.is_empty().then(|| newest.clone())
+    let (newest, blockers) = blockers(state)?;
+    blockers.is_empty().then(|| newest.clone())
 }

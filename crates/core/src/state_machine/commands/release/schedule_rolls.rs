@@ -9,7 +9,7 @@ use crate::journal::fact::Fact;
 use crate::plans::strategy::Strategy;
 use crate::plans::window::Window;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::request::check_window;
 use crate::state_machine::state::{Reply, State};
@@ -25,8 +25,8 @@ pub struct ScheduleRolls {
 }
 
 impl Apply for ScheduleRolls {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {

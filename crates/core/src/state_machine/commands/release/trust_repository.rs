@@ -5,18 +5,18 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::keep_metadata::news;
+use super::keep_metadata::change_facts;
 use crate::base::digest::Digest;
 use crate::base::limits::METADATA_SIZE_MAX;
 use crate::journal::fact::Fact;
 use crate::releases::quarantine::Quarantine;
 use crate::releases::repository::{Metadata, Repository};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::quarantine;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::request::check_url;
-use crate::state_machine::starting::no_live_plan;
+use crate::state_machine::starting::check_no_active_plan;
 use crate::state_machine::state::{Reply, State};
 
 /// The proposing member has already fetched the repository, so the command includes its current
@@ -27,8 +27,8 @@ pub struct TrustRepository {
 }
 
 impl Apply for TrustRepository {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -38,26 +38,26 @@ impl Apply for TrustRepository {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { repository } = self;
         // An active plan's release was verified against the previous root.
-        no_live_plan(state)?;
+        check_no_active_plan(state)?;
         check_url(state, &repository.url)?;
         let size = repository.metadata.size() + repository.root.len();
         if size > METADATA_SIZE_MAX {
             let limit = METADATA_SIZE_MAX;
             return Err(Refusal::MetadataTooLarge { size, limit });
         }
-        let known = state.repositories.get(&());
+        let current = state.repositories.get(&());
         let repository = Repository {
-            window: known.and_then(|known| known.window.clone()),
-            cohorts: known.map_or_else(BTreeSet::new, |known| known.cohorts.clone()),
+            window: current.and_then(|current| current.window.clone()),
+            cohorts: current.map_or_else(BTreeSet::new, |current| current.cohorts.clone()),
             ..repository.clone()
         };
-        if known == Some(&repository) {
+        if current == Some(&repository) {
             return Ok(Reply::Unchanged);
         }
         // Keep only the revocations that this repository confirms. This lets an administrator clear
         // those from an earlier repository or a compromised member.
         let revoked = &repository.metadata.revoked;
-        let stays = |kept: &Quarantine| !kept.is_revoked() || revoked.contains_key(&kept.sha256);
+        let stays = |entry: &Quarantine| !entry.is_revoked() || revoked.contains_key(&entry.sha256);
         state.quarantine.retain(stays);
         state.repositories.insert(repository.clone());
         state.head.identity_epoch += 1;
@@ -68,7 +68,7 @@ impl Apply for TrustRepository {
         });
         context
             .facts
-            .extend(news(&Metadata::default(), &repository.metadata));
+            .extend(change_facts(&Metadata::default(), &repository.metadata));
         quarantine::revoke(state, context, &repository.metadata.revoked);
         Ok(Reply::Done)
     }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::SnapshotId;
 use crate::snapshots::Status;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::snapshots;
 use crate::state_machine::state::{Reply, State};
@@ -16,8 +16,8 @@ pub struct AbortSnapshot {
 }
 
 impl Apply for AbortSnapshot {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {

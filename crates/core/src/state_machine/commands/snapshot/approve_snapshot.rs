@@ -10,7 +10,7 @@ use crate::base::ids::{NodeName, SnapshotId};
 use crate::journal::fact::Fact;
 use crate::snapshots::{Signed, Status, statement};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -26,8 +26,8 @@ pub struct ApproveSnapshot {
 }
 
 impl Apply for ApproveSnapshot {
-    fn who(&self) -> Who<'_> {
-        Who::Host(&self.node)
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Host(&self.node)
     }
 
     /// Also accepts a digest after the snapshot has completed, so that a slow member with diverged
@@ -75,11 +75,11 @@ impl ApproveSnapshot {
             return Ok(());
         };
         let known = state.node(&self.node)?.key;
-        let is_good = self.signed.as_ref().map_or(known.is_none(), |signed| {
+        let is_valid = self.signed.as_ref().map_or(known.is_none(), |signed| {
             let key = Digest::of(signed.key.as_bytes());
-            known.is_none_or(|known| known == key) && signed.is_of(&statement)
+            known.is_none_or(|known| known == key) && signed.verifies(&statement)
         });
-        if is_good {
+        if is_valid {
             Ok(())
         } else {
             Err(Refusal::ForeignReport {

@@ -8,22 +8,22 @@ use crate::base::limits::REASON_LENGTH_MAX;
 use crate::journal::fact::Fact;
 use crate::snapshots::Status;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::snapshots;
 use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NoteBackup {
+pub struct RecordBackup {
     pub snapshot: SnapshotId,
     pub node: NodeName,
     /// The database's name for the backup, or the error.
     pub made: Result<String, String>,
 }
 
-impl Apply for NoteBackup {
-    fn who(&self) -> Who<'_> {
-        Who::Host(&self.node)
+impl Apply for RecordBackup {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Host(&self.node)
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -32,21 +32,21 @@ impl Apply for NoteBackup {
             node,
             made,
         } = self.clone();
-        let known = state.snapshots.get(&snapshot);
-        let Some(mut known) = known.filter(|known| known.awaits_backup_of(&node)).cloned() else {
+        let row = state.snapshots.get(&snapshot);
+        let Some(mut row) = row.filter(|row| row.awaits_backup_of(&node)).cloned() else {
             return Ok(Reply::Unchanged);
         };
-        let short = |text: String| text.chars().take(REASON_LENGTH_MAX).collect::<String>();
-        match made.map(short).map_err(short) {
+        let truncate = |text: String| text.chars().take(REASON_LENGTH_MAX).collect::<String>();
+        match made.map(truncate).map_err(truncate) {
             Ok(backup) => {
-                known.backups.insert(node.clone(), Some(backup.clone()));
-                state.snapshots.insert(known);
+                row.backups.insert(node.clone(), Some(backup.clone()));
+                state.snapshots.insert(row);
                 // Copy the name into the plan, which outlives the snapshot and needs it for
                 // `RestoreBackups`.
-                let asked = state
+                let requesting_plan = state
                     .live_plan_of(&node)
                     .filter(|plan| plan.snapshot == Some(snapshot));
-                if let Some(id) = asked.map(|plan| plan.id)
+                if let Some(id) = requesting_plan.map(|plan| plan.id)
                     && let Some(progress) = state.plan_mut(id)?.nodes.get_mut(&node)
                 {
                     progress.backup = Some(backup.clone());
@@ -59,7 +59,7 @@ impl Apply for NoteBackup {
             }
             Err(why) => {
                 let why = state.stored_text().backup_failed(&node, why);
-                snapshots::end(state, context, &known, Status::Aborted { why });
+                snapshots::end(state, context, &row, Status::Aborted { why });
             }
         }
         Ok(Reply::Done)

@@ -11,7 +11,7 @@ use crate::base::limits::{DATABASE_BACKUP_MAX, SNAPSHOT_WAIT_MAX, SNAPSHOTS_WAIT
 use crate::journal::fact::Fact;
 use crate::snapshots::{Snapshot, Status};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -27,8 +27,8 @@ pub struct ProposeSnapshot {
 }
 
 impl Apply for ProposeSnapshot {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -61,7 +61,7 @@ impl ProposeSnapshot {
         if epoch <= newest {
             return Err(Refusal::OldEpoch { epoch, newest });
         }
-        let patience = if self.databases.is_empty() {
+        let timeout = if self.databases.is_empty() {
             SNAPSHOT_WAIT_MAX
         } else {
             DATABASE_BACKUP_MAX
@@ -84,7 +84,7 @@ impl ProposeSnapshot {
                 .collect(),
             // If nothing blocks it, `settle` raises the fence in this same entry.
             status: Status::Waiting {
-                until_run_ms: state.run_ms().saturating_add(patience.0),
+                until_run_ms: state.run_ms().saturating_add(timeout.0),
             },
         };
         context.facts.push(Fact::SnapshotProposed {

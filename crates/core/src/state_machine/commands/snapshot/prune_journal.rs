@@ -10,7 +10,7 @@ use crate::base::digest::Digest;
 use crate::journal::fact::Fact;
 use crate::snapshots::{Snapshot, Status};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Who};
+use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -21,8 +21,8 @@ pub struct PruneJournal {
 }
 
 impl Apply for PruneJournal {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {

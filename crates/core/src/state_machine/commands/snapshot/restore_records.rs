@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 use crate::base::base64::Base64;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Class, Who};
+use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::records;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoreRecords {
+pub struct RestoreState {
     /// The ID of the cluster that wrote the backup.
     pub cluster: String,
     /// The snapshot epoch of the state snapshot that certifies the rows.
@@ -20,9 +20,9 @@ pub struct RestoreRecords {
     pub rows: Vec<(String, Base64)>,
 }
 
-impl Apply for RestoreRecords {
-    fn who(&self) -> Who<'_> {
-        Who::Client
+impl Apply for RestoreState {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
     }
 
     fn class(&self) -> Class {
@@ -39,7 +39,7 @@ impl Apply for RestoreRecords {
         let stored =
             |(key, value): &(String, Base64)| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
         let rows: Vec<_> = self.rows.iter().map(stored).collect();
-        records::take_over(state, &rows).map_err(|why| Refusal::NoRecords { why })?;
+        records::import(state, &rows).map_err(|why| Refusal::NoRecords { why })?;
         state.head.snapshot_epoch = self.epoch;
         context.facts.push(Fact::RecordsRestored {
             cluster: self.cluster.clone(),

@@ -11,10 +11,10 @@ use std::path::{Component, Path};
 
 use zip::ZipArchive;
 
-use super::{Bounded, CHUNK, Kind, forbidden, kind, plain_tar};
-use crate::binary::Fault;
+use super::{ArchiveFormat, CHUNK, LimitedReader, decompress_tar, detect_format, violation};
+use crate::binary::ArchiveFault;
 use crate::binary::fetch::source::RELEASE_MAX;
-use crate::binary::install::copy::Steady;
+use crate::binary::install::copy::ThrottledWriter;
 use crate::files;
 
 /// Unpacks `archive` into `directory`, which must be empty.
@@ -22,27 +22,27 @@ pub fn extract(archive: &File, directory: &Path) -> io::Result<()> {
     let mut file = archive;
     file.seek(SeekFrom::Start(0))?;
     let reader = BufReader::with_capacity(CHUNK, file);
-    match kind(archive) {
-        None => Err(forbidden(
-            Fault::Damaged,
+    match detect_format(archive) {
+        None => Err(violation(
+            ArchiveFault::Corrupt,
             "unrecognized archive format".to_owned(),
         )),
-        Some(Kind::Zip) => zip(ZipArchive::new(reader)?, directory),
-        Some(packed) => tar(&mut plain_tar(packed, reader)?, directory),
+        Some(ArchiveFormat::Zip) => zip(ZipArchive::new(reader)?, directory),
+        Some(compression) => tar(&mut decompress_tar(compression, reader)?, directory),
     }
 }
 
 fn zip<R: Read + Seek>(mut zip: ZipArchive<R>, directory: &Path) -> io::Result<()> {
-    let mut left = RELEASE_MAX;
+    let mut remaining = RELEASE_MAX;
     for index in 0..zip.len() {
         let mut file = zip.by_index(index)?;
         let name = file.name()?.into_owned();
         if file.is_symlink() {
             let why =
                 format!("{name} is a symbolic link; links are supported only in tar archives");
-            return Err(forbidden(Fault::Special, why));
+            return Err(violation(ArchiveFault::SpecialFile, why));
         }
-        let path = directory.join(file.enclosed_name().ok_or_else(|| escapes(&name))?);
+        let path = directory.join(file.enclosed_name().ok_or_else(|| escape_error(&name))?);
         if file.is_dir() {
             fs::create_dir_all(&path)?;
             continue;
@@ -54,21 +54,21 @@ fn zip<R: Read + Seek>(mut zip: ZipArchive<R>, directory: &Path) -> io::Result<(
             .create_new(true)
             .mode(mode)
             .open(&path)?;
-        let mut from = Bounded {
+        let mut from = LimitedReader {
             reader: &mut file,
-            left: &mut left,
+            remaining: &mut remaining,
         };
-        io::copy(&mut from, &mut Steady::new(&to))?;
+        io::copy(&mut from, &mut ThrottledWriter::new(&to))?;
     }
     Ok(())
 }
 
 /// Unpacks a tar stream. `unpack_in` also refuses to write outside `directory`.
 fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
-    let mut left = RELEASE_MAX;
-    let mut tar = tar::Archive::new(Bounded {
+    let mut remaining = RELEASE_MAX;
+    let mut tar = tar::Archive::new(LimitedReader {
         reader: unpacked,
-        left: &mut left,
+        remaining: &mut remaining,
     });
     tar.set_overwrite(false);
     for entry in tar.entries()? {
@@ -80,15 +80,15 @@ fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
         let name = entry.path()?.into_owned();
         if !(kind.is_file() || kind.is_dir() || kind.is_symlink() || kind.is_hard_link()) {
             let why = format!("{} is not a file, directory or link", name.display());
-            return Err(forbidden(Fault::Special, why));
+            return Err(violation(ArchiveFault::SpecialFile, why));
         }
         let linked = entry.link_name()?.filter(|_| kind.is_hard_link());
-        let leads_out = [Some(&*name), linked.as_deref()]
+        let is_outside = [Some(&*name), linked.as_deref()]
             .into_iter()
             .flatten()
             .any(|path| !is_inside(directory, path));
-        if leads_out || !entry.unpack_in(directory)? {
-            return Err(escapes(&name.to_string_lossy()));
+        if is_outside || !entry.unpack_in(directory)? {
+            return Err(escape_error(&name.to_string_lossy()));
         }
     }
     Ok(())
@@ -100,15 +100,18 @@ fn is_inside(directory: &Path, name: &Path) -> bool {
     if name.is_absolute() || name.components().any(|part| part == Component::ParentDir) {
         return false;
     }
-    let whole = directory.join(name);
-    let there = whole.ancestors().find_map(|path| path.canonicalize().ok());
+    let full_path = directory.join(name);
+    let resolved = full_path
+        .ancestors()
+        .find_map(|path| path.canonicalize().ok());
     let directory = directory.canonicalize();
-    there.is_some_and(|there| directory.is_ok_and(|directory| there.starts_with(directory)))
+    resolved
+        .is_some_and(|resolved| directory.is_ok_and(|directory| resolved.starts_with(directory)))
 }
 
-fn escapes(name: &str) -> io::Error {
-    forbidden(
-        Fault::Escapes,
+fn escape_error(name: &str) -> io::Error {
+    violation(
+        ArchiveFault::PathEscape,
         format!("{name} points outside the release directory"),
     )
 }

@@ -7,7 +7,7 @@ use tar::EntryType;
 
 use super::*;
 use crate::binary::Error;
-use crate::binary::archive::blame;
+use crate::binary::archive::classify_error;
 
 /// An entry's type, name and link target.
 type Entry = (EntryType, &'static str, &'static str);
@@ -32,24 +32,24 @@ fn archive(entries: &[Entry]) -> File {
 
 /// Extracts `entries` and returns the error code, if any. Asserts that nothing was written next to
 /// the target directory.
-fn unpacked(entries: &[Entry]) -> Result<(), &'static str> {
-    let place = tempfile::tempdir().unwrap();
-    let directory = place.path().join("part");
+fn try_extract(entries: &[Entry]) -> Result<(), &'static str> {
+    let parent = tempfile::tempdir().unwrap();
+    let directory = parent.path().join("part");
     fs::create_dir(&directory).unwrap();
     let done = extract(&archive(entries), &directory);
-    assert_eq!(fs::read_dir(place.path()).unwrap().count(), 1);
-    done.map_err(|error| blame(&error, "unpack into", &directory).code())
+    assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1);
+    done.map_err(|error| classify_error(&error, "unpack into", &directory).code())
 }
 
 #[test]
-fn what_leads_out_of_an_archive_or_is_no_file_has_its_own_code() {
+fn escaping_and_special_entries_have_distinct_codes() {
     let file = (EntryType::Regular, "lib/words", "");
-    assert_eq!(unpacked(&[file]), Ok(()));
+    assert_eq!(try_extract(&[file]), Ok(()));
     let hard = |to| (EntryType::Link, "lib/same", to);
-    assert_eq!(unpacked(&[file, hard("lib/words")]), Ok(()));
+    assert_eq!(try_extract(&[file, hard("lib/words")]), Ok(()));
     let link = |to| (EntryType::Symlink, "way", to);
     assert_eq!(
-        unpacked(&[file, link("lib"), (EntryType::Regular, "way/x", "")]),
+        try_extract(&[file, link("lib"), (EntryType::Regular, "way/x", "")]),
         Ok(())
     );
     let escapes: [&[Entry]; 6] = [
@@ -61,13 +61,17 @@ fn what_leads_out_of_an_archive_or_is_no_file_has_its_own_code() {
         &[link(".."), (EntryType::Regular, "way/words", "")],
     ];
     for entries in escapes {
-        assert_eq!(unpacked(entries), Err("archive_escapes"), "{entries:?}");
+        assert_eq!(try_extract(entries), Err("archive_escapes"), "{entries:?}");
     }
     for kind in [EntryType::Char, EntryType::Block, EntryType::Fifo] {
         let device = (kind, "lib/null", "");
-        assert_eq!(unpacked(&[device]), Err("archive_special_file"), "{kind:?}");
+        assert_eq!(
+            try_extract(&[device]),
+            Err("archive_special_file"),
+            "{kind:?}"
+        );
     }
-    let twice = unpacked(&[file, file]);
+    let twice = try_extract(&[file, file]);
     assert_eq!(
         twice,
         Err("file_unusable"),
@@ -78,27 +82,27 @@ fn what_leads_out_of_an_archive_or_is_no_file_has_its_own_code() {
 /// The `tar` crate wraps the errors that it encounters. A full disk must still be reported as a
 /// host problem, not as an invalid archive.
 #[test]
-fn what_is_wrapped_is_still_known() {
+fn wrapped_errors_are_classified_by_their_cause() {
     let full = || io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error());
     let wrapped = io::Error::new(
         io::ErrorKind::StorageFull,
         files::at("write", Path::new("x"))(full()),
     );
     assert!(wrapped.source().is_some());
-    let blamed = blame(&wrapped, "unpack into", Path::new("x"));
+    let classified = classify_error(&wrapped, "unpack into", Path::new("x"));
     assert!(
-        matches!(blamed, Error::Staging(ref error) if error.is_disk_full()),
-        "{blamed:?}"
+        matches!(classified, Error::Staging(ref error) if error.is_disk_full()),
+        "{classified:?}"
     );
-    let mut left = 10;
-    let mut swells = Bounded {
+    let mut remaining = 10;
+    let mut oversized = LimitedReader {
         reader: &mut io::repeat(0),
-        left: &mut left,
+        remaining: &mut remaining,
     };
-    let error = io::copy(&mut swells, &mut io::sink()).unwrap_err();
+    let error = io::copy(&mut oversized, &mut io::sink()).unwrap_err();
     let wrapped = io::Error::new(error.kind(), error);
     assert_eq!(
-        blame(&wrapped, "read", Path::new("x")).code(),
+        classify_error(&wrapped, "read", Path::new("x")).code(),
         "archive_swells"
     );
 }

@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
 
-use super::blame;
+use super::classify_error;
 use super::extract::extract;
-use crate::binary::{Error, Fault, elf, verify};
+use crate::binary::{ArchiveFault, Error, elf, verify};
 use crate::files;
 use crate::files::at;
 use crate::install::Install;
@@ -29,50 +29,50 @@ const DEPTH_MAX: usize = 3;
 /// Unpacks `archive` into the store, unless the release is already there, and returns the path of
 /// its binary. Blocking.
 pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<PathBuf, Error> {
-    let Some(place) = install.releases() else {
+    let Some(store) = install.releases_dir() else {
         return Err(Error::NotPlain {
             path: install.program().to_owned(),
             why: "is installed as a single file; set `database.release_link` to use multi-file releases",
         });
     };
-    fs::create_dir_all(&place).map_err(io("create the directory", &place))?;
-    remember(install)?;
-    let whole = place.join(program.to_string());
-    let there = install.program_of(&whole);
-    if there.exists() && verify::verify(&there, program).is_ok() {
-        return Ok(there);
+    fs::create_dir_all(&store).map_err(io("create the directory", &store))?;
+    register_installed(install)?;
+    let release_dir = store.join(program.to_string());
+    let binary_path = install.program_of(&release_dir);
+    if binary_path.exists() && verify::verify(&binary_path, program).is_ok() {
+        return Ok(binary_path);
     }
-    let part = place.join(PART);
-    for left in [&part, &whole] {
-        remove(left)?;
+    let part = store.join(PART);
+    for leftover in [&part, &release_dir] {
+        remove(leftover)?;
     }
     fs::create_dir(&part).map_err(io("create the directory", &part))?;
     let opened = File::open(archive).map_err(io("open", archive))?;
-    extract(&opened, &part).map_err(|error| blame(&error, "unpack into", &part))?;
-    let root = root_with(&part, install, program, DEPTH_MAX)?.ok_or_else(|| {
+    extract(&opened, &part).map_err(|error| classify_error(&error, "unpack into", &part))?;
+    let root = find_release_root(&part, install, program, DEPTH_MAX)?.ok_or_else(|| {
         let inside = install.program_of(Path::new(""));
         let why = format!(
             "it contains no {} with the expected digest",
             inside.display()
         );
         Error::Archive {
-            fault: Fault::NoProgram,
+            fault: ArchiveFault::NoBinary,
             why,
         }
     })?;
-    let installed = install.program_of(install.replaced());
+    let installed = install.program_of(install.swap_path());
     let owner = fs::metadata(files::parent(&installed)).ok();
-    settle(&root, &root, owner.map(|owner| (owner.uid(), owner.gid())))?;
+    finalize_tree(&root, &root, owner.map(|owner| (owner.uid(), owner.gid())))?;
     let file = install.program_of(&root);
     elf::check(&File::open(&file).map_err(io("open", &file))?, &file)?;
-    files::rename_durably(&root, &whole).map_err(Error::Staging)?;
+    files::rename_durably(&root, &release_dir).map_err(Error::Staging)?;
     remove(&part)?;
-    Ok(there)
+    Ok(binary_path)
 }
 
 /// Returns the directory that the release link currently points to. Blocking.
 pub fn root(install: &Install) -> Result<PathBuf, Error> {
-    let link = install.replaced();
+    let link = install.swap_path();
     let is_link = fs::symlink_metadata(link).map_err(io("stat", link))?;
     if !is_link.is_symlink() {
         return Err(Error::NotPlain {
@@ -85,16 +85,16 @@ pub fn root(install: &Install) -> Result<PathBuf, Error> {
 
 /// Adds the installed release to the store, so that a rollback can find it by digest. A directory
 /// outside the store is recorded as a symbolic link. Blocking.
-pub fn remember(install: &Install) -> Result<(), Error> {
-    let Some(place) = install.releases() else {
+pub fn register_installed(install: &Install) -> Result<(), Error> {
+    let Some(store) = install.releases_dir() else {
         return Ok(());
     };
     let root = root(install)?;
     let program = install.program_of(&root);
     let opened = File::open(&program).map_err(io("open", &program))?;
     let digest = verify::digest_of(&opened).map_err(io("read", &program))?;
-    fs::create_dir_all(&place).map_err(io("create the directory", &place))?;
-    let known = place.join(digest.to_string());
+    fs::create_dir_all(&store).map_err(io("create the directory", &store))?;
+    let known = store.join(digest.to_string());
     if known.exists() {
         return Ok(());
     }
@@ -105,23 +105,29 @@ pub fn remember(install: &Install) -> Result<(), Error> {
 }
 
 /// Returns the directory of the stored release whose binary has this digest. Blocking.
-pub fn root_of(program: &Digest, install: &Install) -> Result<PathBuf, Error> {
-    remember(install)?;
-    let place = install.releases().unwrap_or_default();
-    let whole = place.join(program.to_string());
-    whole.canonicalize().map_err(io("follow", &whole))
+pub fn release_root(program: &Digest, install: &Install) -> Result<PathBuf, Error> {
+    register_installed(install)?;
+    let store = install.releases_dir().unwrap_or_default();
+    let release_dir = store.join(program.to_string());
+    release_dir
+        .canonicalize()
+        .map_err(io("follow", &release_dir))
 }
 
 /// Removes stored releases other than the installed one, the `needed` ones and the newest of the
 /// rest, and returns how many it removed. For a directory outside the store, only the link to it is
 /// removed. Blocking.
-pub fn prune(install: &Install, needed: &BTreeSet<Digest>, kept: usize) -> Result<usize, Error> {
-    let Some(place) = install.releases().filter(|place| place.exists()) else {
+pub fn prune(
+    install: &Install,
+    needed: &BTreeSet<Digest>,
+    keep_count: usize,
+) -> Result<usize, Error> {
+    let Some(store) = install.releases_dir().filter(|store| store.exists()) else {
         return Ok(0);
     };
-    let installed = install.replaced().canonicalize().ok();
+    let installed = install.swap_path().canonicalize().ok();
     let mut found = Vec::new();
-    for entry in fs::read_dir(&place).map_err(io("list", &place))?.flatten() {
+    for entry in fs::read_dir(&store).map_err(io("list", &store))?.flatten() {
         let name = entry.file_name();
         let digest: Option<Digest> = name.to_str().and_then(|name| name.parse().ok());
         let is_used = entry.path().canonicalize().ok() == installed;
@@ -133,19 +139,19 @@ pub fn prune(install: &Install, needed: &BTreeSet<Digest>, kept: usize) -> Resul
         }
     }
     found.sort();
-    let surplus = found.len().saturating_sub(kept);
+    let surplus = found.len().saturating_sub(keep_count);
     found
         .iter()
         .take(surplus)
         .try_for_each(|(_, _, path)| remove(path))?;
     // Succeeds only if the store is empty, so that nothing of ours is left behind.
-    let _ = fs::remove_dir(&place);
+    let _ = fs::remove_dir(&store);
     Ok(surplus)
 }
 
 /// Searches an unpacked archive for the release's root: the directory that has the expected binary
 /// at the configured relative path. Most archives wrap it in a directory named after the release.
-fn root_with(
+fn find_release_root(
     directory: &Path,
     install: &Install,
     program: &Digest,
@@ -162,7 +168,7 @@ fn root_with(
     for entry in files::entries(directory).map_err(Error::Staging)? {
         if entry.is_dir()
             && !entry.is_symlink()
-            && let Some(found) = root_with(&entry, install, program, depth - 1)?
+            && let Some(found) = find_release_root(&entry, install, program, depth - 1)?
         {
             return Ok(Some(found));
         }
@@ -172,7 +178,7 @@ fn root_with(
 
 /// Recursively sets the owner of `path` and syncs it. Rejects a symbolic link that is broken or
 /// points outside `root`, because its target is not part of the verified archive.
-fn settle(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<(), Error> {
+fn finalize_tree(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<(), Error> {
     let known = fs::symlink_metadata(path).map_err(io("stat", path))?;
     if let Some((user, group)) = owner.filter(|owner| *owner != (known.uid(), known.gid())) {
         lchown(path, Some(user), Some(group)).map_err(io("set the owner of", path))?;
@@ -186,7 +192,7 @@ fn settle(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<(), Err
             Ok(())
         } else {
             Err(Error::Archive {
-                fault: Fault::Escapes,
+                fault: ArchiveFault::PathEscape,
                 why: format!(
                     "{} is a broken link or points outside the release directory",
                     path.display()
@@ -196,7 +202,7 @@ fn settle(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<(), Err
     }
     if known.is_dir() {
         for entry in files::entries(path).map_err(Error::Staging)? {
-            settle(&entry, root, owner)?;
+            finalize_tree(&entry, root, owner)?;
         }
     }
     let opened = File::open(path).map_err(io("open", path))?;
