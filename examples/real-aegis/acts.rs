@@ -7,13 +7,14 @@ use std::fmt::Write;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
-use aegis_updates_testbed::act::{self, Expected, FailurePolicy, ScenarioResult};
-use aegis_updates_testbed::acts::{self, plan_body};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::error::Error;
 use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::releases::Release;
-use aegis_updates_testbed::scene::{PlanAction, ScenarioRun, ScenarioSpec};
+use aegis_updates_testbed::scenario_result;
+use aegis_updates_testbed::scenario_result::{Expected, FailurePolicy, ScenarioResult};
+use aegis_updates_testbed::scenario_run::{PlanAction, ScenarioRun, ScenarioSpec};
+use aegis_updates_testbed::scenarios::plan_body;
 use serde_json::json;
 
 use crate::files;
@@ -76,7 +77,7 @@ async fn fail_at_staging(
         updated_nodes: BTreeSet::new(),
         databases: with_starts(&expected(cluster, before, before, "Failed"), |_| 0),
         digests_allowed: BTreeSet::from([before.sha256.clone()]),
-        order: act::UpdateOrder::NoneWhileLeading,
+        order: scenario_result::UpdateOrder::NoneWhileLeading,
         max_unavailable: 0,
         requests_min: REQUESTS_MIN_SHORT,
         writes_min: WRITES_MIN_SHORT,
@@ -96,7 +97,7 @@ async fn wrong_version(cluster: &mut Cluster, misnamed: &Release) -> Result<Scen
             if name == first { 2 } else { 0 }
         }),
         updated_nodes: BTreeSet::from([first.clone()]),
-        order: act::UpdateOrder::NoneWhileLeading,
+        order: scenario_result::UpdateOrder::NoneWhileLeading,
         ..expected(cluster, before, misnamed, "RolledBack")
     };
     let title = format!(
@@ -140,7 +141,7 @@ async fn control(
 fn expected(cluster: &Cluster, release: &Release, other: &Release, status: &str) -> Expected {
     Expected {
         rate_min_per_s: RATE_MIN_PER_S,
-        ..acts::expected(cluster, release, other, status)
+        ..aegis_updates_testbed::scenarios::expected(cluster, release, other, status)
     }
 }
 
@@ -169,9 +170,9 @@ async fn run_act(
 fn with_starts(
     expected: &Expected,
     starts: impl Fn(&str) -> usize,
-) -> BTreeMap<String, act::ExpectedDatabase> {
-    let each = |(name, database): (&String, &act::ExpectedDatabase)| {
-        let database = act::ExpectedDatabase {
+) -> BTreeMap<String, scenario_result::ExpectedDatabase> {
+    let each = |(name, database): (&String, &scenario_result::ExpectedDatabase)| {
+        let database = scenario_result::ExpectedDatabase {
             starts: starts(name),
             ..database.clone()
         };

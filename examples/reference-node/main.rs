@@ -8,18 +8,18 @@
 //! It shares no code with aegis-updates.
 
 mod auth;
-mod call;
+mod client;
 mod cluster;
 mod fault;
 mod health;
 mod kv;
+mod logging;
 mod models;
 mod node;
 mod options;
 mod peers;
 mod record;
 mod routes;
-mod say;
 mod serve;
 mod sessions;
 mod store;
@@ -31,8 +31,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
 
+use self::logging::log;
 use crate::options::{Command, Environment, Mint, Options};
-use crate::say::log;
 use crate::trailer::Release;
 
 #[expect(

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::say::log;
-use crate::{call, unix_ms};
+use crate::logging::log;
+use crate::{client, unix_ms};
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -162,7 +162,7 @@ impl Peers {
 
     /// Joins the node at `address` and learns the nodes that it knows.
     async fn join(&self, address: &str) {
-        let response = match call::post(
+        let response = match client::post(
             address,
             "/api/v1/cluster/join",
             &self.greeting(),
@@ -203,7 +203,7 @@ impl Peers {
             // Send concurrently, so that a hung peer does not delay the other heartbeats.
             tasks.spawn(async move {
                 let greeting = peers.greeting();
-                if let Err(error) = call::post(
+                if let Err(error) = client::post(
                     &peer.address,
                     "/api/v1/cluster/heartbeat",
                     &greeting,

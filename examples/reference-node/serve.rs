@@ -16,11 +16,11 @@ use tokio::time::Instant;
 
 use crate::auth::Auth;
 use crate::fault::{Fault, FaultSwitch};
+use crate::logging::log;
 use crate::node::Node;
 use crate::options::{Environment, Serve};
 use crate::peers::{self, LocalNode, Peers};
 use crate::routes;
-use crate::say::log;
 use crate::sessions::Sessions;
 use crate::store::{self, Store};
 use crate::trailer::Release;

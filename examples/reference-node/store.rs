@@ -10,8 +10,8 @@ use std::thread::JoinHandle;
 use rustix::fs::{FlockOperation, flock};
 use tokio::sync::oneshot;
 
+use crate::logging::log;
 use crate::record::{self, Entries, Entry, Record};
-use crate::say::log;
 
 /// The data format of a normal release, and the one that the `changes-format` fault writes.
 pub const FORMAT: u32 = 1;

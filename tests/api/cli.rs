@@ -9,8 +9,8 @@ use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::InvalidateCache;
+use aegis_updates_testbed::in_process::fixtures::{secret_of, spec, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
-use aegis_updates_testbed::in_process::scene::{secret_of, spec, token};
 use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
 

@@ -20,15 +20,15 @@ use aegis_updates_core::state_machine::snapshots::fence;
 use aegis_updates_server::control::machine::encode_submission;
 use aegis_updates_server::control::service::Service as _;
 use aegis_updates_server::control::snapshots;
-use aegis_updates_testbed::in_process::rig::{ME, Rig};
-use aegis_updates_testbed::in_process::scene::{
+use aegis_updates_testbed::in_process::fixtures::{
     healthy_database, old_binary, secret_of, spec, submission,
 };
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::http::ApiRequest;
+use crate::client_rejections::ApiRequest;
 
 const STEPS: [Step; 7] = [
     Step::BackingUp,

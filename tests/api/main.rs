@@ -9,32 +9,32 @@
 //! A case is a function that prepares a cluster and returns it with the request that must be
 //! rejected. `rig` starts the member, and `fixtures` brings its cluster to a given stage.
 
-mod asked;
-mod back;
 mod cli;
-mod direct;
-mod everyday;
-mod gates;
+mod client_rejections;
+mod cluster_version;
+mod command_sweep;
+mod edits;
+mod failed_writes;
 mod growth;
-mod http;
 mod in_memory;
-mod internal;
-mod kinds;
-mod late;
-mod member;
-mod page;
-mod peers;
-mod records;
+mod leader_rejections;
+mod listeners;
+mod member_rejections;
+mod operations;
+mod request_errors;
+mod rollback;
+mod safety_checks;
+mod sample_commands;
 mod scopes;
-mod stranger;
-mod sweep;
-mod versions;
+mod screenshots;
+mod state_snapshots;
+mod test_peer;
 mod watchers;
 
 use aegis_updates_core::state_machine::refusal::{Audience, Refusal};
-use aegis_updates_server::http::refused;
+use aegis_updates_server::http::rejection_status;
 use aegis_updates_testbed::in_process::rig::Rig;
-use aegis_updates_testbed::in_process::{rig, scene};
+use aegis_updates_testbed::in_process::{fixtures, rig};
 use serde_json::{Value, json};
 
 /// Generates one test per `Refusal` variant. Each row names the variant, its HTTP status (in the
@@ -58,7 +58,7 @@ macro_rules! refusals {
         mod over_http {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $http_case() {
-                let case = crate::http::$http_case().await;
+                let case = crate::client_rejections::$http_case().await;
                 crate::over_http(stringify!($http), $status, case).await;
             })*
         }
@@ -66,7 +66,7 @@ macro_rules! refusals {
         mod by_members {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $member_case() {
-                let case = crate::member::$member_case().await;
+                let case = crate::member_rejections::$member_case().await;
                 crate::by_a_member(stringify!($member), case).await;
             })*
         }
@@ -74,7 +74,7 @@ macro_rules! refusals {
         mod inside {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $internal_case() {
-                let case = crate::internal::$internal_case().await;
+                let case = crate::leader_rejections::$internal_case().await;
                 crate::inside(stringify!($internal), case).await;
             })*
         }
@@ -188,7 +188,7 @@ refusals! {
 }
 
 /// Sends a case's request to the HTTP API, and checks the error response and that nothing changed.
-async fn over_http(variant: &str, status: u16, (rig, request): http::Case) {
+async fn over_http(variant: &str, status: u16, (rig, request): client_rejections::Case) {
     let before = rig.fingerprint();
     let response = request.send(&rig.api).await;
     let body = response.json();
@@ -196,7 +196,7 @@ async fn over_http(variant: &str, status: u16, (rig, request): http::Case) {
     let refusal = parse_refusal(variant, &body["details"]);
     assert_refusal(variant, &refusal, Audience::Client);
     assert_eq!(response.status, status, "{body}");
-    assert_eq!(refused::status(refusal.kind()).as_u16(), status);
+    assert_eq!(rejection_status::status(refusal.kind()).as_u16(), status);
     assert_eq!(body["success"], json!(false));
     assert_eq!(body["code"], json!(refusal.code()));
     assert_eq!(body["error"], json!(refusal.to_string()));
@@ -206,7 +206,7 @@ async fn over_http(variant: &str, status: u16, (rig, request): http::Case) {
 
 /// Sends a case's request as a member or a joining node, and checks the rejection and that nothing
 /// changed.
-async fn by_a_member(variant: &str, (rig, request): member::Case) {
+async fn by_a_member(variant: &str, (rig, request): member_rejections::Case) {
     let before = rig.fingerprint();
     let refusal = request.send(&rig).await;
     assert_eq!(rig.fingerprint(), before, "{refusal:?}");
@@ -215,7 +215,7 @@ async fn by_a_member(variant: &str, (rig, request): member::Case) {
 }
 
 /// Appends a case's entry directly to the log, and checks the rejection and that nothing changed.
-async fn inside(variant: &str, (rig, entry): internal::Case) {
+async fn inside(variant: &str, (rig, entry): leader_rejections::Case) {
     let before = rig.fingerprint();
     let outcome = rig.append_bytes(entry).await;
     assert_eq!(rig.fingerprint(), before, "{outcome:?}");
@@ -279,7 +279,7 @@ async fn broken_invariant_records_alarm_and_pauses_plan() {
             answer: IntentResult::Staged,
             acted: false,
         };
-        rig.commit_report(number, scene::healthy_database(), staged)
+        rig.commit_report(number, fixtures::healthy_database(), staged)
             .await;
     }
     let before = rig.journal().await.len();
@@ -298,7 +298,7 @@ async fn broken_invariant_records_alarm_and_pauses_plan() {
         matches!(new[..], [Fact::Alarm { .. }, Fact::PlanStatus { .. }]),
         "{new:?}"
     );
-    let paused = rig.state().plans[&scene::PLAN].status.name();
+    let paused = rig.state().plans[&fixtures::PLAN].status.name();
     assert_eq!(paused, "Paused");
     rig.shutdown().await;
 }

@@ -4,7 +4,7 @@ use aegis_updates_core::state_machine::commands::{Command, HoldRolls};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use serde_json::json;
 
-use super::http::{ApiRequest, Case};
+use crate::client_rejections::{ApiRequest, Case};
 
 pub async fn unknown_scope() -> Case {
     (

@@ -6,14 +6,14 @@ use std::time::Duration;
 use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::{Command, RevokeToken};
+use aegis_updates_testbed::in_process::fixtures::{PLAN, spec, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
-use aegis_updates_testbed::in_process::scene::{PLAN, spec, token};
 use futures_util::future::join_all;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::http::ApiRequest;
+use crate::client_rejections::ApiRequest;
 
 const NODES: u64 = 1_000;
 /// The loads to measure, as pairs of CLI watchers and open web pages.

@@ -4,17 +4,17 @@
 //! network that tests can partition. Only `chaos` also runs agents, with model hosts and databases.
 
 #[cfg(not(feature = "replay"))]
-mod authority;
-mod calls;
+mod ca_replacement;
 mod chaos;
 #[cfg(not(feature = "replay"))]
-mod clocks;
-#[cfg(not(feature = "replay"))]
-mod forming;
+mod clock_skew;
+mod helpers;
 #[cfg(not(feature = "replay"))]
 mod measure;
 #[cfg(not(feature = "replay"))]
-mod outage;
+mod membership;
+#[cfg(not(feature = "replay"))]
+mod partition;
 #[cfg(not(feature = "replay"))]
 mod support;
 

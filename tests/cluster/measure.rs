@@ -48,7 +48,7 @@ async fn commits() {
                 async move {
                     let epoch = NUMBER.fetch_add(1, Ordering::Relaxed);
                     let write = Command::InvalidateCache(InvalidateCache { keys, epoch });
-                    let written = service.submit(super::calls::admin_call(write)).await;
+                    let written = service.submit(crate::helpers::admin_call(write)).await;
                     assert_eq!(written.unwrap(), Reply::Done);
                 }
             }

@@ -38,8 +38,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::clocks::{OffsetClock, sample};
-pub use crate::calls::{
+use crate::clock_skew::{OffsetClock, sample};
+pub use crate::helpers::{
     CLUSTER, StubHost, TIMING, WAIT_TIMEOUT, admin_call, create_token, eventually,
 };
 

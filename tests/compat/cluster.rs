@@ -7,7 +7,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use aegis_updates_testbed::api::Api;
-use aegis_updates_testbed::cluster::end::{kill_processes_under, processes_under};
+use aegis_updates_testbed::cluster::cleanup::{kill_processes_under, processes_under};
 use aegis_updates_testbed::origin::Origin;
 use aegis_updates_testbed::wait;
 use rustix::process::{Pid, Signal, kill_process};

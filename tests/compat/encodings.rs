@@ -17,7 +17,7 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::{Position, RequestKey, Submission};
-use aegis_updates_core::state_machine::{image, table};
+use aegis_updates_core::state_machine::{persistence, table};
 use aegis_updates_server::control::machine::encode_submission;
 use serde_json::{Map, Value};
 
@@ -113,7 +113,7 @@ fn rows() -> Vec<table::Stored> {
         // Some entries are rejected here. They are in the list only for their log encoding.
         apply(&mut state, position, &entry);
     }
-    let rows = image::all_rows(&state).unwrap();
+    let rows = persistence::all_rows(&state).unwrap();
     for kind in ["head", "node/", "token/", "request/"] {
         let of_kind = |(key, _): &table::Stored| key.starts_with(kind.as_bytes());
         assert!(rows.iter().any(of_kind), "no row {kind}");
@@ -162,6 +162,6 @@ fn golden_file_decodes_to_same_values() {
         let key = name.strip_prefix("row ")?.as_bytes().to_vec();
         Some((key, rmp_serde::to_vec_named(row).unwrap()))
     });
-    let read = image::restore(rows).unwrap();
-    assert_eq!(image::all_rows(&read).unwrap(), self::rows());
+    let read = persistence::restore(rows).unwrap();
+    assert_eq!(persistence::all_rows(&read).unwrap(), self::rows());
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use tokio::runtime::Runtime;
 
-use crate::job::{Baseline, HostFiles, Operation, release};
+use crate::host_files::{Baseline, HostFiles, Operation, release};
 use crate::tally::Tally;
 
 /// One page, which is the allocation unit of tmpfs.

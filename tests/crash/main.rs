@@ -6,24 +6,24 @@
 //! `LABELS=all` or `LABELS=swap.before,…` selects fail points, and `SYSCALLS=all` covers every
 //! system call. The power-cut test is ignored by default, and `CUTS=n` sets its length.
 
-mod one_node;
+mod helpers;
 mod tally;
 
-mod awaits;
-mod damage;
+mod bit_flips;
+mod cancellation;
 mod full_disk;
-mod job;
+mod host_files;
 
-mod order;
+mod swap_order;
 mod syscalls;
 
-mod power;
+mod power_cuts;
 
 #[cfg(feature = "testing")]
 mod fail_points;
 
 #[cfg(feature = "testing")]
-mod damaged_host;
+mod corrupt_files;
 
 #[cfg(feature = "testing")]
 mod member_disk;

@@ -11,16 +11,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::cluster::end::kill_processes_under;
+use aegis_updates_testbed::cluster::cleanup::kill_processes_under;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::json;
 use tokio::time::{Duration, timeout};
 
-use crate::fail_points::armed;
-use crate::one_node::{host, leader};
-use crate::power::disks::{can_cut_power, path_str, run};
+use crate::fail_points::control;
+use crate::helpers::{host, leader};
+use crate::power_cuts::disks::{can_cut_power, path_str, run};
 use crate::tally::Tally;
 
 const DISK_BYTES: u64 = 256 << 20;
@@ -58,7 +58,7 @@ async fn full_disk_stops_member_without_losing_writes() {
 }
 
 async fn run_case(kind: Kind, is_leader: bool, left: u64) -> Result<String, String> {
-    let mut cluster = armed::cluster().await;
+    let mut cluster = control::cluster().await;
     let result = fill_disk_and_recover(&mut cluster, kind, is_leader, left).await;
     if result.is_err() {
         println!("kept: {}", cluster.keep().display());
@@ -79,7 +79,7 @@ async fn fill_disk_and_recover(
     cluster.host_mut(&name).unwrap().kill().await.unwrap();
     let disk = Disk::mount_under(&host(cluster, &name).directory, kind);
     cluster.start_daemon(&name).unwrap();
-    armed::wait_until_members_agree(cluster).await;
+    control::wait_until_members_agree(cluster).await;
     if is_leader {
         make_leader(cluster, &name).await;
     }
@@ -94,7 +94,7 @@ async fn fill_disk_and_recover(
         None => {
             let host = host(cluster, &name);
             tokio::select! {
-                () = armed::wait_until_members_agree(cluster) => "came-back",
+                () = control::wait_until_members_agree(cluster) => "came-back",
                 () = wait_until(WAIT_TIMEOUT, "the member reports that it no longer participates", async || reports_outdated(host)) => "takes-no-part",
             }
         }

@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::job::{Baseline, HostFiles, Operation};
+use crate::host_files::{Baseline, HostFiles, Operation};
 use crate::tally::Tally;
 
 /// The environment variable that passes the operation and the host's directory to the child

@@ -1,5 +1,5 @@
 //! Counts the runs, faults, outcomes and violations of a sweep, and prints them as the summary line
-//! that `cargo xtask nets` reads.
+//! that `cargo xtask suites` reads.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -2,7 +2,7 @@
 //! log entries and rows are unchanged.
 
 use aegis_updates_core::plans::{plan, progress};
-use aegis_updates_core::state_machine::standing;
+use aegis_updates_core::state_machine::scope_status;
 
 type Edges = [(&'static str, &'static str, &'static str)];
 
@@ -26,8 +26,8 @@ fn state_diagrams_match_transition_tables() {
     for (name, edges) in [
         ("plan", plan::EDGES),
         ("node", progress::EDGES),
-        ("scope", standing::EDGES),
-        ("standing", standing::PRODUCT),
+        ("scope", scope_status::EDGES),
+        ("standing", scope_status::PRODUCT),
     ] {
         let drawn = diagram(edges);
         assert!(

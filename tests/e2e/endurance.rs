@@ -9,7 +9,7 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::wait::wait_for;
-use aegis_updates_testbed::{acts, stage};
+use aegis_updates_testbed::{scenarios, stage};
 use serde_json::json;
 
 /// Default number of rolls. The environment variable `ROLLS` overrides it.
@@ -81,7 +81,7 @@ fn max_binary_count(cluster: &Cluster) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a hundred rolls take half an hour: cargo test --test daemons endurance -- --ignored"]
+#[ignore = "a hundred rolls take half an hour: cargo test --test e2e endurance -- --ignored"]
 async fn disk_and_memory_stay_flat_over_many_rolls() {
     let cluster = stage::cluster().await;
     let mut releases = Vec::new();
@@ -103,7 +103,7 @@ async fn disk_and_memory_stay_flat_over_many_rolls() {
         };
         let known = &releases[roll % releases.len()];
         let (release, url) = new.as_ref().unwrap_or(known);
-        let mut body = acts::plan_body(&cluster, release, url, OnNodeFailure::RollbackNode);
+        let mut body = scenarios::plan_body(&cluster, release, url, OnNodeFailure::RollbackNode);
         body["strategy"]["allow_downgrade"] = json!(true);
         let key = format!("roll-{roll}");
         let plan = cluster.api.start_plan(&body, &key).await.unwrap();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::cluster::end::kill_processes_under;
+use aegis_updates_testbed::cluster::cleanup::kill_processes_under;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};

@@ -9,51 +9,51 @@
 //!
 //! `stage` has the helpers that most tests share.
 
-mod workshop;
+mod signed_repository;
 
-mod roll;
+mod roll_under_load;
 
-mod browser;
 mod builtin_updater;
-mod bystanders;
+mod daemon_crashes;
+mod web_page;
 
-mod callers;
-mod rolls;
+mod outage_clients;
+mod roll_tracker;
 
-mod corrected;
 mod cutover;
-mod data;
 mod data_loss;
+mod data_rollback;
 mod endurance;
-mod guarded;
 mod hard_fork;
-mod in_hand;
-mod packed;
+mod plan_editing;
 mod real_aegis;
+mod release_archives;
+mod release_upload;
+mod roll_safeguards;
 
-mod checked;
-mod databases_lost;
-mod failed;
-mod given_back;
-mod left;
+mod checks_and_hooks;
+mod database_outage;
+mod failure_classes;
 mod maintenance;
-mod monitored;
-mod moved;
-mod notified;
+mod membership;
+mod monitoring;
+mod node_leave;
+mod notifications;
 mod quorum_loss;
+mod quorum_loss_while_drained;
 mod restored_member;
 
-mod agreed;
-mod signed;
+mod administration;
+mod approvals;
+mod signed_releases;
 mod snapshots;
-mod teams;
 
 mod week;
 
 mod two_builds;
 
-mod expectation;
-mod matrix;
+mod crash_matrix;
+mod crash_matrix_cells;
 
 mod measure;
 mod rounds;

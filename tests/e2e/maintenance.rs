@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::process::Stdio;
 
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::cluster::end::processes_under;
+use aegis_updates_testbed::cluster::cleanup::processes_under;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, kill, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::http::request;

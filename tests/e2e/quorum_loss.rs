@@ -10,20 +10,20 @@ use std::time::Duration;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::observations::Health;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::process::ProcessInstance;
-use aegis_updates_testbed::record::Health;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use aegis_updates_testbed::timings::Timings;
-use aegis_updates_testbed::{stage, wire};
+use aegis_updates_testbed::{http_client, stage};
 use hyper::StatusCode;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
-use crate::callers::{CallTarget, Callers, principals};
-use crate::rolls::{NodeOrder, Roll, assert_all_run};
+use crate::outage_clients::{CallTarget, Callers, principals};
+use crate::roll_tracker::{NodeOrder, Roll, assert_all_run};
 
 /// How long the old release takes to exit after closing its port. The database is down during this
 /// time, and the clients start.
@@ -235,7 +235,7 @@ pub async fn wait_for_ready_status(
 ) {
     let probe = cluster.host(name).unwrap().ports.probes.address();
     wait_until(within, &format!("{name} says {ready}"), async || {
-        let response = wire::get(&probe, "/ready", WAIT_TIMEOUT).await;
+        let response = http_client::get(&probe, "/ready", WAIT_TIMEOUT).await;
         matches!(response, Ok((status, _)) if status == ready)
     })
     .await;

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::front::LoadBalancer as _;
 use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::load::{self, Load, Outcome};
+use aegis_updates_testbed::load_balancer::LoadBalancer as _;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::scene::{CONNECTIONS, RATE_PER_S};
+use aegis_updates_testbed::scenario_run::{CONNECTIONS, RATE_PER_S};
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, kill, run_cli};
 use aegis_updates_testbed::support::release::reference_node;
@@ -21,10 +21,10 @@ use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::Value;
 
 use crate::maintenance::{database_process, restart};
-use crate::monitored::Prometheus;
-use crate::rolls::NAMES;
-use crate::signed::{summary, trust_repository, versions};
-use crate::workshop::SignedRepository;
+use crate::monitoring::Prometheus;
+use crate::roll_tracker::NAMES;
+use crate::signed_releases::{summary, trust_repository, versions};
+use crate::signed_repository::SignedRepository;
 
 /// The interval of HAProxy's agent checks. Well within the drain grace period.
 const AGENT_CHECK_INTERVAL: Millis = Millis(250);
@@ -56,7 +56,7 @@ const MESSAGES: [&str; 15] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a week takes five minutes, and needs HAProxy and Prometheus: cargo xtask nets week"]
+#[ignore = "a week takes five minutes, and needs HAProxy and Prometheus: cargo xtask suites week"]
 async fn week_of_operations_fails_no_request() {
     let mut cluster = stage::cluster().await;
     let prometheus = Prometheus::start(&cluster).expect("Prometheus is installed");

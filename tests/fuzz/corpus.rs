@@ -5,8 +5,8 @@ use aegis_updates_core::host_machine::Ledger;
 use aegis_updates_core::state_machine::apply::{apply, apply_first_of_term, apply_membership};
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::{Position, Submission};
+use aegis_updates_testbed::simulation::config::WorldConfig;
 use aegis_updates_testbed::simulation::random::Random;
-use aegis_updates_testbed::simulation::setting::WorldConfig;
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::world::log::Payload;
 

@@ -11,7 +11,7 @@ mod corpus;
 mod mutate;
 mod runner;
 mod schema;
-mod shape;
+mod structured;
 mod targets;
 
 /// Reads a number from an environment variable, with a default.

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::env_number;
 use crate::mutate::{self, MutationCounts};
-use crate::shape::ValuePool;
+use crate::structured::ValuePool;
 
 /// The time limit for one input. It is far above the normal time, even on a busy machine.
 const TIME_MAX: Duration = Duration::from_secs(10);

@@ -9,12 +9,12 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_host::binary::fetch::download::Downloaded;
-use aegis_updates_host::binary::fetch::shared;
-use aegis_updates_host::binary::fetch::shared::FetchTarget;
+use aegis_updates_host::binary::fetch::peer_fetch;
+use aegis_updates_host::binary::fetch::peer_fetch::FetchTarget;
 use aegis_updates_host::binary::{Client, Error, FetchConfig, Limits, download_binary};
 use aegis_updates_testbed::support::origin::{Mode, Origin};
 
-use crate::log::FakeCluster;
+use crate::fake_cluster::FakeCluster;
 
 const SIZE: usize = 300_000;
 
@@ -254,7 +254,7 @@ async fn member_sending_wrong_bytes_is_skipped() {
         let directory = tempfile::tempdir().unwrap();
         let wanted = FetchTarget::Binary(Digest::of(&bytes()));
         let limits = limits();
-        let got = shared::fetch(&cluster, &client, &url, directory.path(), wanted, &limits);
+        let got = peer_fetch::fetch(&cluster, &client, &url, directory.path(), wanted, &limits);
         assert_eq!(fs::read(got.await.unwrap().path).unwrap(), bytes());
         assert_eq!(origin.request_count("server"), origin_reads);
     }
@@ -270,7 +270,7 @@ async fn pruned_upload_is_fetched_from_another_member() {
     let directory = tempfile::tempdir().unwrap();
     let fetch = async |cluster: &FakeCluster| {
         let path = directory.path();
-        shared::fetch(cluster, &client, "upload://n1", path, wanted, &limits).await
+        peer_fetch::fetch(cluster, &client, "upload://n1", path, wanted, &limits).await
     };
     let gone = fetch(&cluster).await.unwrap_err().to_string();
     assert!(gone.contains("--file"), "{gone}");

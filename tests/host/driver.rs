@@ -15,11 +15,11 @@ use aegis_updates_core::host_machine::{
     Effect, EffectOutput, Failure, HealthProbe, Host, Ledger, Process,
 };
 use aegis_updates_core::plans::spec::Binary;
-use aegis_updates_host::boot::BootClock;
+use aegis_updates_host::boot_clock::BootClock;
 use aegis_updates_host::driver::Driver;
 use aegis_updates_host::effects::HostEffects;
 use aegis_updates_host::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::{adapter, boot, files};
+use aegis_updates_host::{adapter, boot_clock, files};
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 use futures_util::future::BoxFuture;
@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::log::FakeCluster;
+use crate::fake_cluster::FakeCluster;
 
 /// The delay of a ledger write. The delays expose a driver that does not wait for a write or an
 /// action.
@@ -189,7 +189,7 @@ impl HostEffects for ModelHost {
             .into_iter()
             .find(|known| Some(known.digest) == inner.running);
         let probe = HealthProbe {
-            at_ms: boot::now_ms(),
+            at_ms: boot_clock::now_ms(),
             database: Database {
                 digest: inner.running,
                 installed: Some(inner.installed),

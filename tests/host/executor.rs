@@ -17,7 +17,7 @@ use aegis_updates_core::host_machine::{
 };
 use aegis_updates_host::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
 use aegis_updates_host::binary::{DigestCache, FetchConfig};
-use aegis_updates_host::boot;
+use aegis_updates_host::boot_clock;
 use aegis_updates_host::effects::HostEffects;
 use aegis_updates_host::executor::{Executor, HostPaths};
 use aegis_updates_host::ledger_file::LedgerFile;
@@ -32,7 +32,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout};
 
-use crate::log::FakeCluster;
+use crate::fake_cluster::FakeCluster;
 
 const OLD: &[u8] = b"the old release";
 const NEW: &[u8] = b"the new release";
@@ -176,7 +176,9 @@ async fn swap_does_not_read_the_binary() {
         .await
         .unwrap();
     let (before, started) = (bytes_read(), Instant::now());
-    host.swap(digest, boot::now_ms() + 4_000).await.unwrap();
+    host.swap(digest, boot_clock::now_ms() + 4_000)
+        .await
+        .unwrap();
     let health = host.executor.probe(false, SHORT).await;
     let bytes_read = bytes_read() - before;
     println!("renamed and recognised after {:?}", started.elapsed());
@@ -192,10 +194,15 @@ async fn swap_requires_unexpired_lease() {
     let host = ExecutorFixture::new();
     let digest = host.stage(NEW);
     host.prepare(digest, LONG).await.unwrap();
-    let failure = host.swap(digest, boot::now_ms() - 1).await.unwrap_err();
+    let failure = host
+        .swap(digest, boot_clock::now_ms() - 1)
+        .await
+        .unwrap_err();
     assert_eq!(failure.kind, FailureKind::LeaseExpired);
     assert_eq!(host.installed(), OLD);
-    host.swap(digest, boot::now_ms() + 10_000).await.unwrap();
+    host.swap(digest, boot_clock::now_ms() + 10_000)
+        .await
+        .unwrap();
     assert_eq!(host.installed(), NEW);
 }
 
@@ -216,7 +223,9 @@ async fn prepare_times_out_on_slow_disk_and_reads_once() {
     });
     timeout(NODE_TIMEOUT, fed).await.unwrap().unwrap();
     host.prepare(digest, LONG).await.unwrap();
-    host.swap(digest, boot::now_ms() + 10_000).await.unwrap();
+    host.swap(digest, boot_clock::now_ms() + 10_000)
+        .await
+        .unwrap();
     assert_eq!(host.installed(), NEW);
 }
 

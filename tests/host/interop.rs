@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use aegis_updates_core::releases::platform;
-use aegis_updates_host::trust::make::LocalRepository;
+use aegis_updates_host::trust::editor::LocalRepository;
 
 use super::threats::{NOW, RepositoryFixture, binary};
 

@@ -4,23 +4,23 @@
 //! No cluster runs here. The tests supply the decisions that a cluster would make.
 
 mod adapter;
-mod certified;
-mod daemon;
+mod build_certificates;
+mod builtin_supervisor;
 mod download;
 mod driver;
 mod executor;
+mod fake_cluster;
+mod host_changes;
 mod interop;
-mod kept;
-mod keys;
-mod log;
 mod managers;
-mod offered;
 mod origins;
 mod provenance;
 mod reference_node;
-mod stage;
-mod supervised;
+mod release_offers;
+mod signing_keys;
+mod staging;
+mod supervisor_recovery;
 mod swap;
+mod test_host;
 mod threats;
-mod trust;
-mod world;
+mod tls;

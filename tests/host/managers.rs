@@ -13,7 +13,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::host_machine::LaunchConfig;
 use aegis_updates_host::binary::{apply_binary, prepare};
-use aegis_updates_host::process::keeper::{DetectedManager, detect_manager};
+use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::{
     ExternalManager, Pm2, ProcessIdentity, ProcessManager, Systemd, proc,
 };
@@ -21,7 +21,7 @@ use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::release::Recipe;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 
-use crate::world::{TestHost, kill};
+use crate::test_host::{TestHost, kill};
 
 const PM2_ENV: &str = "TESTED_PM2";
 /// Environment variable that passes the test directory to the copy of this binary inside the

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
-use crate::trust;
+use crate::tls;
 
 const FILE: &[u8] = b"a release";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -115,7 +115,7 @@ async fn redirect_from_https_to_http_is_rejected() {
     let plain = Origin::start().await;
     let file = plain.serve("server", FILE.to_vec(), Mode::Normal);
     let response = format!("HTTP/1.1 302 Found\r\nlocation: {file}\r\ncontent-length: 0\r\n\r\n");
-    let page = trust::create_certificate(directory.path(), "page", &[]);
+    let page = tls::create_certificate(directory.path(), "page", &[]);
     let config = trusting(&page.0);
     let url = serve_tls(page, response).await;
     let (text, _) = fetch_error(&["https://", "http://"], &config, &url).await;
@@ -254,7 +254,7 @@ async fn download_uses_proxy_and_private_ca() {
     let directory = tempfile::tempdir().unwrap();
     let length = FILE.len();
     let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\na release");
-    let (ca, ca_key) = trust::create_certificate(directory.path(), "ca", &[]);
+    let (ca, ca_key) = tls::create_certificate(directory.path(), "ca", &[]);
     let signed = [
         ["-CA", ca.to_str().unwrap()],
         ["-CAkey", ca_key.to_str().unwrap()],
@@ -262,8 +262,8 @@ async fn download_uses_proxy_and_private_ca() {
         ["-addext", "subjectAltName=IP:127.0.0.1"],
         ["-addext", "basicConstraints=critical,CA:FALSE"],
     ];
-    let private = trust::create_certificate(directory.path(), "private", signed.as_flattened());
-    let own = trust::create_certificate(directory.path(), "own", &[]);
+    let private = tls::create_certificate(directory.path(), "private", signed.as_flattened());
+    let own = tls::create_certificate(directory.path(), "own", &[]);
     for (named, served) in [(ca, private), (own.0.clone(), own)] {
         let url = serve_tls(served, response.clone()).await;
         let fetched = fetch(&allowed, &trusting(&named), &url).await;

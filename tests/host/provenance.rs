@@ -11,8 +11,8 @@ use aegis_updates_host::binary::FetchConfig;
 use aegis_updates_host::trust::keys::signature;
 use serde_json::json;
 
-use super::certified::{SOURCE, certificate, fixture, verdict};
 use super::threats::{RepositoryFixture, binary, manifest};
+use crate::build_certificates::{SOURCE, certificate, fixture, verdict};
 
 #[tokio::test]
 async fn release_id_and_certificates_must_match_signed_source() {

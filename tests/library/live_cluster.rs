@@ -13,7 +13,7 @@ use aegis_updates::maintenance::{
 use aegis_updates::orchestrator::{CONTROL_SOCKET_VARIABLE, ClusterNode, UpdateOrchestrator};
 use aegis_updates::rollback::rollback_node;
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::record::Observations;
+use aegis_updates_testbed::observations::Observations;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
@@ -236,7 +236,7 @@ async fn call(cluster: &Cluster, at: &str, what: &str, with: &str) -> Output {
     let socket = cluster.host(at).unwrap().directory.join("control.sock");
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
-        .args(["library::child", "--exact", "--nocapture"])
+        .args(["live_cluster::child", "--exact", "--nocapture"])
         .env(CONTROL_SOCKET_VARIABLE, socket)
         .env(what, with)
         .kill_on_drop(true);

@@ -10,13 +10,13 @@
 
 mod explorer;
 mod fabricated;
+mod operator_recovery;
 mod scenarios;
 mod stored_text;
-mod way_out;
 
+use aegis_updates_testbed::simulation::config::WorldConfig;
 use aegis_updates_testbed::simulation::coverage::Coverage;
 use aegis_updates_testbed::simulation::random::Random;
-use aegis_updates_testbed::simulation::setting::WorldConfig;
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::{invariants, number};
 
@@ -53,7 +53,7 @@ fn run(seed: u64, keep_trace: bool) -> SeedResult {
             "\n{:?}\n{:?}\n{}\n",
             world.config.strategy,
             world.log.leader,
-            invariants::i11::waits(&world)
+            invariants::convergence::waits(&world)
         ));
         text.push_str(&format!(
             "seed {seed}: {}: {}",

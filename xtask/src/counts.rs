@@ -10,7 +10,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::step::{Failure, capture_stdout, error_at};
+use crate::shell::{Failure, capture_stdout, error_at};
 
 /// Suites that always get a row, even with no tests, so that a missing suite is noticed.
 const SUITES: [&str; 11] = [
@@ -18,8 +18,8 @@ const SUITES: [&str; 11] = [
     "raft",
     "simulation",
     "cluster",
-    "daemons",
-    "sweeps",
+    "e2e",
+    "crash",
     "fuzz",
     "threats",
     "tidy",
@@ -182,7 +182,7 @@ mod tests {
             suite_name("aegis-updates::example/reference-node"),
             "library"
         );
-        assert_eq!(suite_name("aegis-updates::daemons"), "daemons");
+        assert_eq!(suite_name("aegis-updates::daemons"), "e2e");
         assert_eq!(suite_name("aegis-updates-raft"), "raft");
         assert_eq!(suite_name("aegis-updates-raft::suite"), "raft");
         assert_eq!(suite_name("aegis-updates-raft::cluster"), "cluster");

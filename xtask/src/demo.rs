@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use crate::setup::{self, FEATURES};
-use crate::step::{Failure, format_command, log, run};
+use crate::shell::{Failure, format_command, log, run};
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let build_env = setup::build_env()?;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::setup::{self, BuildEnv};
-use crate::step::{Failure, capture_stdout, error_at, log, run};
+use crate::shell::{Failure, capture_stdout, error_at, log, run};
 
 const UNIT: &str = "deploy/systemd/aegis-updates.service";
 const EXAMPLES: [&str; 6] = [
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn package_installs_upgrades_and_purges() {
-        if !crate::step::succeeds(Command::new("dpkg-deb").arg("--version")) {
+        if !crate::shell::succeeds(Command::new("dpkg-deb").arg("--version")) {
             println!("skipped: needs dpkg-deb");
             return;
         }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::setup::{BuildEnv, FEATURES};
-use crate::step::{Failure, error_at, run};
+use crate::shell::{Failure, error_at, run};
 
 /// How a test binary is compiled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,11 +141,11 @@ mod tests {
 
     #[test]
     fn parses_executable_path_by_test_name() {
-        let line = r#"{"target":{"kind":["test"],"name":"sweeps"},"executable":"/x/sweeps-1"}"#;
+        let line = r#"{"target":{"kind":["test"],"name":"crash"},"executable":"/x/sweeps-1"}"#;
         assert_eq!(
-            parse_executable(line, "sweeps"),
+            parse_executable(line, "crash"),
             Some(PathBuf::from("/x/sweeps-1"))
         );
-        assert_eq!(parse_executable(line, "daemons"), None);
+        assert_eq!(parse_executable(line, "e2e"), None);
     }
 }

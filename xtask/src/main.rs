@@ -8,33 +8,33 @@
 //!
 //! `docs/internals/testing.md` describes the test suites and benchmarks that these commands run.
 
-mod aegis;
 mod bench;
-mod canaries;
+mod crash_matrix;
 mod demo;
 mod dist;
 mod executables;
-mod hosts;
-mod matrix;
+mod lab;
 mod measure;
 mod mutants;
-mod nets;
+mod real_aegis;
 mod released;
+mod seeded_bugs;
 mod setup;
 mod simulate;
+mod suites;
 mod test;
 
+mod cargo_metadata;
 mod counts;
 mod packages;
 mod pm2;
 mod python;
 mod rocksdb;
-mod source;
-mod step;
+mod shell;
 
 use std::process::ExitCode;
 
-use step::{Failure, log};
+use self::shell::{Failure, log};
 
 const USAGE: &str = "\
 usage: cargo xtask <command> [arguments]
@@ -94,14 +94,14 @@ fn dispatch(arguments: &[String]) -> Result<(), Failure> {
             "fixture" => released::fixture(rest),
             "upgrade" => released::upgrade(rest),
             "dist" => dist::execute(rest),
-            "real-aegis" | "aegis" => aegis::execute(rest),
-            "lab" | "hosts" => hosts::execute(rest),
-            "crash-matrix" | "matrix" => matrix::execute(rest),
+            "real-aegis" | "aegis" => real_aegis::execute(rest),
+            "lab" | "hosts" => lab::execute(rest),
+            "crash-matrix" | "matrix" => crash_matrix::execute(rest),
             "measure" => measure::execute(rest),
             "bench" => bench::execute(rest),
             "setup" => setup::execute(rest),
-            "suites" | "nets" => nets::execute(rest),
-            "seeded-bugs" | "canaries" => canaries::execute(rest),
+            "suites" | "nets" => suites::execute(rest),
+            "seeded-bugs" | "canaries" => seeded_bugs::execute(rest),
             "mutants" => mutants::execute(rest),
             "simulate" => simulate::execute(rest),
             "help" | "--help" | "-h" => {

@@ -3,9 +3,9 @@
 //! Each benchmark is an ignored test, mostly in `tests/e2e/measure`. This module selects the
 //! test and passes the flags to it as environment variables.
 
-use crate::aegis;
+use crate::real_aegis;
 use crate::setup::{self, FEATURES};
-use crate::step::{Failure, run};
+use crate::shell::{Failure, run};
 
 const BENCHMARKS: &str = "  failover [--frozen] [--count N]
   handoff [--count N]
@@ -27,16 +27,16 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     };
     let (benchmark, mut rest) = arguments.split_first().ok_or_else(usage)?;
     let tests: &[(&str, &str)] = match benchmark.as_str() {
-        "failover" => &[("daemons", "measure::failover::failover")],
-        "handoff" => &[("daemons", "measure::leadership::handoff")],
-        "away" => &[("daemons", "measure::away::away")],
-        "calm" => &[("daemons", "measure::leadership::calm")],
-        "idle" => &[("daemons", "measure::idle::idle")],
-        "sharing" => &[("daemons", "measure::sharing::sharing")],
-        "rehearsal" => &[("daemons", "real_aegis::rehearsal_cost::measure")],
-        "watchers" => &[("doors", "watchers::watchers")],
-        "page" => &[("daemons", "measure::page::page"), ("doors", "page::page")],
-        "crowd" => &[("doors", "growth::an_hour_with_a_thousand_nodes")],
+        "failover" => &[("e2e", "measure::failover::failover")],
+        "handoff" => &[("e2e", "measure::leadership::handoff")],
+        "away" => &[("e2e", "measure::away::away")],
+        "calm" => &[("e2e", "measure::leadership::calm")],
+        "idle" => &[("e2e", "measure::idle::idle")],
+        "sharing" => &[("e2e", "measure::sharing::sharing")],
+        "rehearsal" => &[("e2e", "real_aegis::rehearsal_cost::measure")],
+        "watchers" => &[("api", "watchers::watchers")],
+        "page" => &[("e2e", "measure::page::page"), ("api", "screenshots::page")],
+        "crowd" => &[("api", "growth::an_hour_with_a_thousand_nodes")],
         _ => return Err(usage()),
     };
     let mut variables = Vec::new();
@@ -70,8 +70,10 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let build_env = setup::build_env()?;
     if benchmark == "rehearsal" {
         variables.push((
-            aegis::ENV_VAR,
-            aegis::ensure_servers(&build_env)?.display().to_string(),
+            real_aegis::ENV_VAR,
+            real_aegis::ensure_servers(&build_env)?
+                .display()
+                .to_string(),
         ));
     }
     run(build_env

@@ -5,7 +5,7 @@
 //! exclusions with reasons. CI does not run this, because every mutant needs a compilation.
 
 use crate::setup::{self, FEATURES};
-use crate::step::{Failure, cargo, error_at, run, succeeds};
+use crate::shell::{Failure, cargo, error_at, run, succeeds};
 
 /// The modules that contain the rules. The other pure modules mostly define types and messages,
 /// which the API and CLI tests cover.

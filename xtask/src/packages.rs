@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::step::{Failure, log, run, succeeds};
+use crate::shell::{Failure, log, run, succeeds};
 
 /// Debian's path for libfaketime. Without it, the daemon tests omit clock changes.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";

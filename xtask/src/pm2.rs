@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::step::{error_at, log, run};
+use crate::shell::{error_at, log, run};
 
 const VERSION: &str = "7.0.4";
 

@@ -10,7 +10,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::step::{Failure, error_at, log, run, succeeds};
+use crate::shell::{Failure, error_at, log, run, succeeds};
 
 const PINNED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/python.txt");
 /// Marker file, written last. A directory without it is an incomplete installation.

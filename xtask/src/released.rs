@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::setup::{self, BuildEnv, FEATURES};
-use crate::step::{Failure, capture_stdout, error_at, run};
+use crate::shell::{Failure, capture_stdout, error_at, run};
 
 /// The release that wrote stored format 1.
 const FORMAT_1: &str = "35a038b9";
@@ -31,7 +31,7 @@ pub fn upgrade(arguments: &[String]) -> Result<(), Failure> {
         return Err(Failure("usage: cargo xtask upgrade".to_owned()));
     }
     let build_env = setup::build_env()?;
-    run_test(&build_env, PREVIOUS, "daemons", "two_builds::")?;
+    run_test(&build_env, PREVIOUS, "e2e", "two_builds::")?;
     run_test(&build_env, FORMAT_1, "compat", "live_migration::")
 }
 

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 
-use crate::source::Metadata;
-use crate::step::{Failure, cargo, log};
+use crate::cargo_metadata::Metadata;
+use crate::shell::{Failure, cargo, log};
 use crate::{packages, pm2, python, rocksdb};
 
 /// Feature flags shared by the test and demo builds, which also all select the whole workspace.

@@ -2,7 +2,7 @@
 //! simulation for a range of seeds. A failing seed prints the command that reproduces it.
 
 use crate::setup::{self, FEATURES};
-use crate::step::{Failure, run};
+use crate::shell::{Failure, run};
 
 /// Each flag, with the environment variable that passes it to the test binary.
 const FLAGS: [(&str, &str); 4] = [

@@ -8,8 +8,8 @@ use std::process::Command;
 
 use crate::executables::{SeedCount, build_replay};
 use crate::setup::{BuildEnv, FEATURES};
-use crate::step::{Failure, cargo, log, run, succeeds};
-use crate::{aegis, counts, setup};
+use crate::shell::{Failure, cargo, log, run, succeeds};
+use crate::{counts, real_aegis, setup};
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
@@ -23,12 +23,12 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     } else {
         setup::build_env_with_checks(check_lints)?
     };
-    let servers = aegis::ensure_servers(&build_env)?;
+    let servers = real_aegis::ensure_servers(&build_env)?;
     if !ensure_nextest() {
         log("nextest is unavailable, so there are no timeouts, test groups or counts per suite");
         return run(build_env
             .cargo()
-            .env(aegis::ENV_VAR, servers)
+            .env(real_aegis::ENV_VAR, servers)
             .args(["test", "--workspace", "--all-targets"])
             .args(FEATURES));
     }
@@ -41,7 +41,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     report.remove();
     let outcome = run(build_env
         .cargo()
-        .env(aegis::ENV_VAR, servers)
+        .env(real_aegis::ENV_VAR, servers)
         .args(["nextest", "run", "--workspace", "--no-fail-fast"])
         .args(FEATURES));
     // Print the counts even if tests failed. The test failure is still the error that is returned.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::snapshots::epoch;
-use super::texts::CacheKey;
+use crate::schema::CacheKey;
 
 /// Returns the route path for `key`, percent-encoded.
 pub fn path(key: &str) -> String {

@@ -6,14 +6,14 @@ use aegis_updates_core::base::version;
 use aegis_updates_core::base::version::Supported;
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::state_machine::commands::Settings;
-use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::state::{JournalHead, State};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::nodes::Hosts;
-use super::texts::Lifetime;
 use crate::member::{Identity, RaftStatus, StateRead};
+use crate::schema::Lifetime;
 
 /// The cluster's leader, voters and quorum status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -205,7 +205,7 @@ impl StateDigest {
     pub fn of(state: &State) -> Self {
         Self {
             index: state.head.applied,
-            digest: image::digest(state).ok(),
+            digest: persistence::digest(state).ok(),
         }
     }
 }

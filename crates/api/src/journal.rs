@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::when::{rfc3339, wall_ms};
+use crate::timestamp::{rfc3339, wall_ms};
 
 /// A record's position in the journal: its Raft log index and its ordinal within that entry.
 /// Positions are the same on every member.

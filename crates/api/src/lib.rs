@@ -15,10 +15,10 @@
 //! The `client` module sends these requests. It fails over between members and retries writes under
 //! an idempotency key.
 
-pub mod again;
 pub mod cache;
 pub mod client;
 pub mod cluster;
+pub mod derive_request;
 pub mod epochs;
 pub mod journal;
 pub mod member;
@@ -30,12 +30,12 @@ pub mod problem;
 pub mod random;
 pub mod records;
 pub mod releases;
+pub mod schema;
 pub mod scopes;
 pub mod snapshots;
 pub mod summary;
-pub mod texts;
+pub mod timestamp;
 pub mod tokens;
-pub mod when;
 
 use aegis_updates_core::state_machine::state::Reply;
 use serde::{Deserialize, Serialize};

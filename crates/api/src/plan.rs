@@ -21,7 +21,7 @@ use aegis_updates_core::state_machine::state::State;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::when::rfc3339;
+use crate::timestamp::rfc3339;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Plan {

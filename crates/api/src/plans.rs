@@ -7,7 +7,7 @@ use std::ops::Deref;
 use aegis_updates_core::base::base64::Base64;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::decision::waiting::Wait;
+use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::dry_run;
 use aegis_updates_core::fleet::label::Label;
 use aegis_updates_core::plans::deadlines::Deadlines;
@@ -21,9 +21,9 @@ use utoipa::ToSchema;
 
 use super::plan::{Direction, Plan, PlanNode, PlanStatus};
 use super::problem::Problem;
-use super::texts::{Lifetime, Url, Version};
 use crate::member;
 use crate::member::PreviewNode;
+use crate::schema::{Lifetime, Url, Version};
 
 /// A request to create a plan. Field names are compatible with Aegis's built-in updater.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]

@@ -7,7 +7,7 @@ use aegis_updates_core::plans::window::Window;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::texts::Version;
+use crate::schema::Version;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -40,6 +40,6 @@ impl Records {
     pub fn digest(&self) -> Digest {
         let rows = self.rows.iter();
         let rows = rows.map(|row| (row.key.clone().into_bytes(), row.value.as_bytes().to_vec()));
-        aegis_updates_core::state_machine::image::digest_of(rows.collect())
+        aegis_updates_core::state_machine::persistence::digest_of(rows.collect())
     }
 }

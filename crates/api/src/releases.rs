@@ -12,8 +12,8 @@ use aegis_updates_core::releases::{platform, quarantine};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::texts::Url;
-use super::when::rfc3339;
+use crate::schema::Url;
+use crate::timestamp::rfc3339;
 
 /// A binary that was uploaded to a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

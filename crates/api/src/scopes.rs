@@ -11,7 +11,7 @@ use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::progress::Status;
 use aegis_updates_core::scopes;
 use aegis_updates_core::scopes::RollbackPreference;
-use aegis_updates_core::state_machine::standing::{
+use aegis_updates_core::state_machine::scope_status::{
     Residency, ScopeStatus, Transition, relevant_plans,
 };
 use aegis_updates_core::state_machine::state::State;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::decision::waiting;
-use aegis_updates_core::decision::waiting::{Wait, WaitKind};
+use aegis_updates_core::decision::wait_reasons;
+use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
+use aegis_updates_core::journal::messages::detail_suffix;
 use aegis_updates_core::journal::record::actor_name;
-use aegis_updates_core::journal::words::detail_suffix;
 use aegis_updates_core::plans::plan::{Plan, Scope, Status};
 use aegis_updates_core::plans::progress;
 use aegis_updates_core::plans::spec::Kind;
@@ -17,7 +17,7 @@ use aegis_updates_core::state_machine::commands::plan::roll_back_plan::{
 };
 use aegis_updates_core::state_machine::restart::version_of;
 use aegis_updates_core::state_machine::state::State;
-use aegis_updates_core::state_machine::{held, no_return};
+use aegis_updates_core::state_machine::{hold_gates, no_return};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -141,7 +141,7 @@ impl Summary {
         if !inputs.has_leader {
             let unreachable = inputs.hosts.iter().filter(|(_, host)| !host.reachable);
             let unreachable: Vec<&str> = unreachable.map(|(name, _)| name.as_str()).collect();
-            inputs.waits = vec![waiting::no_quorum(
+            inputs.waits = vec![wait_reasons::no_quorum(
                 &unreachable,
                 inputs.peer_error.as_deref(),
             )];
@@ -273,7 +273,7 @@ fn with_age(wait: &Wait) -> String {
 /// Describes the plan's current direction as `from → to`, or lists the nodes of a restart. Until
 /// the nodes have recorded rollback targets, `from` is the versions that they run.
 fn describe_direction(plan: &Plan, nodes: &[NodeState]) -> String {
-    let to = waiting::target_versions(plan);
+    let to = wait_reasons::target_versions(plan);
     if plan.kind == Kind::Restart {
         let names: Vec<&str> = plan.nodes.keys().map(NodeName::as_str).collect();
         return match names.len() {
@@ -288,7 +288,7 @@ fn describe_direction(plan: &Plan, nodes: &[NodeState]) -> String {
         .values()
         .filter_map(|node| node.rollback_target.as_ref());
     let from = match rollback_targets.next() {
-        Some(_) => waiting::previous_versions(plan),
+        Some(_) => wait_reasons::previous_versions(plan),
         None => others.into_iter().collect::<Vec<_>>().join(" and "),
     };
     if plan.status == Status::RollingBack {
@@ -327,7 +327,7 @@ impl ProgressSummary {
             let since = began.map_or(0, |began| state.run_ms().saturating_sub(began));
             (!is_ending).then(|| takes.saturating_sub(since))
         };
-        let is_held = !back && held::check_hold_and_window(state, plan).is_err();
+        let is_held = !back && hold_gates::check_hold_and_window(state, plan).is_err();
         let left_ms = newest.zip(began).and_then(|(newest, began)| {
             let each = newest.checked_sub(began)? / done.len() as u64;
             let since = state.run_ms().saturating_sub(newest);
@@ -411,7 +411,7 @@ fn plan_activity(node: &Node, state: &State) -> Option<(&'static str, Option<u64
     };
     let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
     node.reachable
-        .then(|| (waiting::describe_step(step), Some(for_ms)))
+        .then(|| (wait_reasons::describe_step(step), Some(for_ms)))
 }
 
 /// Returns the check from the host's own configuration that is failing while the node soaks.
@@ -463,7 +463,7 @@ impl UnstartedUpdate {
         let ended_ms_ago = wall_ms.saturating_sub(plan.ended_wall_ms?);
         (ended_ms_ago < UNSTARTED_VISIBLE_MS).then(|| Self {
             plan: plan.id,
-            to: waiting::target_versions(plan),
+            to: wait_reasons::target_versions(plan),
             why: plan.detail.clone().unwrap_or_default(),
             ended_ms_ago,
         })
@@ -499,8 +499,8 @@ impl NewestUpdate {
             gives_up_writes_on: written.collect(),
             plan: plan.id,
             status: PlanStatus::from(&plan.status),
-            from: waiting::previous_versions(plan),
-            to: waiting::target_versions(plan),
+            from: wait_reasons::previous_versions(plan),
+            to: wait_reasons::target_versions(plan),
             by: actor_name(&plan.creator).to_owned(),
             detail: taken_back_by
                 .and_then(|plan| plan.detail.clone())

@@ -11,8 +11,8 @@ use aegis_updates_core::base::ids::NodeName;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::texts::Lifetime;
-use super::when::rfc3339;
+use crate::schema::Lifetime;
+use crate::timestamp::rfc3339;
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -10,7 +10,8 @@ use clap::{ArgAction, Args, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 
 use super::help::{self, Detail};
 use crate::commands::{
-    admin, cache, cluster, journal, node, plan, policy, release, roll, scope, snapshot, token, top,
+    admin, cache, cluster, journal, node, overview, plan, policy, release, roll, scope, snapshot,
+    token,
 };
 
 /// Rolling updates for clustered databases
@@ -131,7 +132,7 @@ pub enum Verb {
     #[command(flatten)]
     Roll(roll::Verbs),
     #[command(flatten)]
-    Top(top::Verbs),
+    Top(overview::Verbs),
     #[command(flatten)]
     Plan(plan::Verbs),
     #[command(flatten)]

@@ -34,7 +34,8 @@ use exit::Failure;
 pub use self::commands::cluster::{ClusterVerb, Verbs as ClusterVerbs};
 pub use self::commands::node::{NodeVerb, Verbs as NodeVerbs};
 use self::commands::{
-    admin, cache, cluster, journal, node, plan, policy, release, roll, scope, snapshot, token, top,
+    admin, cache, cluster, journal, node, overview, plan, policy, release, roll, scope, snapshot,
+    token,
 };
 pub use self::output::confirm::typed;
 use self::output::term;
@@ -72,7 +73,7 @@ pub async fn run(globals: Globals, verb: Verb) -> Exit {
 async fn dispatch(session: &Session, verb: Verb) -> CommandResult {
     match verb {
         Verb::Roll(verbs) => roll::run(session, verbs).await,
-        Verb::Top(verbs) => top::run(session, verbs).await,
+        Verb::Top(verbs) => overview::run(session, verbs).await,
         Verb::Plan(verbs) => plan::run(session, verbs).await,
         Verb::Node(verbs) => node::run(session, verbs).await,
         Verb::Cluster(verbs) => cluster::run(session, verbs).await,

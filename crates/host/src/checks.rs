@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use url::Url;
 
-use super::program;
+use crate::subprocess;
 
 /// The configured checks, by name.
 pub type Checks = BTreeMap<String, Check>;
@@ -62,10 +62,10 @@ impl Check {
     /// Runs the check once.
     pub async fn run(&self, node: &str, within: Duration) -> Result<(), CheckFailure> {
         let Some(server) = &self.prometheus else {
-            let ran = program::run(&self.command, node, "", within).await;
+            let ran = subprocess::run(&self.command, node, "", within).await;
             return ran.map_err(|error| match error {
-                program::Error::Failed { .. } => CheckFailure::Failed(error.to_string()),
-                program::Error::NoResult { .. } => CheckFailure::Unknown(error.to_string()),
+                subprocess::Error::Failed { .. } => CheckFailure::Failed(error.to_string()),
+                subprocess::Error::NoResult { .. } => CheckFailure::Unknown(error.to_string()),
             });
         };
         let query = self.query.as_deref().unwrap_or_default();

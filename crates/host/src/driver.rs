@@ -21,11 +21,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::boot::{self, BootClock};
 use super::effects::HostEffects;
 use super::files;
-use super::link::{ClusterLink, ProposalError};
 use super::readiness::{ReadinessSwitch, State};
+use crate::boot_clock;
+use crate::boot_clock::BootClock;
+use crate::cluster_link::{ClusterLink, ProposalError};
 
 /// How often the state machine gets a tick during an update. Timeouts and probes have their own
 /// timers.
@@ -137,7 +138,7 @@ impl Driver {
     /// Then starts any probe, sample or drain renewal that is due.
     async fn poll(&mut self, background: &mut Background) -> Result<(), files::Error> {
         let age = u64::try_from(self.link.contact_age().as_millis()).unwrap_or(u64::MAX);
-        let at_ms = boot::now_ms().saturating_sub(age);
+        let at_ms = boot_clock::now_ms().saturating_sub(age);
         // `Contact` asserts that the applied state is current, so that state must be delivered
         // first.
         if let Some(applied) = self.link.applied() {
@@ -165,7 +166,7 @@ impl Driver {
         } else {
             background.probed_at.map(|at| at + self.probe_interval())
         };
-        let now_ms = boot::now_ms();
+        let now_ms = boot_clock::now_ms();
         let machine = self.host.next_wakeup_ms(now_ms);
         let machine = machine.map(|due| Instant::now() + Duration::from_millis(due - now_ms));
         // Samples continue during a slow probe, or the leader would consider this host unreachable.

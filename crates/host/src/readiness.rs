@@ -9,7 +9,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 
-use super::boot;
+use crate::boot_clock;
 
 /// How long a load balancer may go without polling. They poll every few seconds, but may be
 /// restarted.
@@ -57,7 +57,7 @@ impl ReadinessSwitch {
     /// would miss a drain and send clients to a database that is restarting.
     pub fn stale_poll_warning(&self) -> Option<String> {
         let last_poll_ms = self.last_poll_ms.load(Ordering::Relaxed);
-        let ago_ms = boot::now_ms().saturating_sub(last_poll_ms);
+        let ago_ms = boot_clock::now_ms().saturating_sub(last_poll_ms);
         (last_poll_ms > 0 && ago_ms > POLL_TIMEOUT.0).then(|| {
             format!(
                 "the load balancer has stopped polling the agent-check port (last poll {} ago); check for a firewall. \
@@ -99,7 +99,9 @@ pub async fn serve_agent_check(listener: TcpListener, switch: ReadinessSwitch) {
         };
         match listener.accept().await {
             Ok((stream, _)) => {
-                switch.last_poll_ms.store(boot::now_ms(), Ordering::Relaxed);
+                switch
+                    .last_poll_ms
+                    .store(boot_clock::now_ms(), Ordering::Relaxed);
                 let response = switch.agent_check_response();
                 tokio::spawn(async move {
                     write_response(stream, response).await;

@@ -7,21 +7,21 @@ use std::time::Duration;
 
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_testbed::act::{self, ScenarioResult};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::error::Error;
+use aegis_updates_testbed::final_state::wait_until_settled;
 use aegis_updates_testbed::haproxy::Haproxy;
-use aegis_updates_testbed::install::InstallWatcher;
+use aegis_updates_testbed::install_watcher::InstallWatcher;
 use aegis_updates_testbed::journal::Record;
 use aegis_updates_testbed::releases::Release;
-use aegis_updates_testbed::rest::wait_until_settled;
-use aegis_updates_testbed::rules;
 use aegis_updates_testbed::sampler::Sampler;
-use aegis_updates_testbed::scene::{PlanAction, ScenarioRun, ScenarioSpec};
-use aegis_updates_testbed::tape::{
+use aegis_updates_testbed::scenario_result::ScenarioResult;
+use aegis_updates_testbed::scenario_run::{PlanAction, ScenarioRun, ScenarioSpec};
+use aegis_updates_testbed::trace::{
     FORMAT, Fault, FinalState, Header, Plan, Trace, TraceEvent, Traffic,
 };
 use aegis_updates_testbed::verdict::check_all;
+use aegis_updates_testbed::{rules, scenario_result};
 use tokio::time::{Instant, sleep};
 
 use super::script::Kill;
@@ -104,7 +104,7 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
             cluster.hosts.len(),
         )
     {
-        expected.order = act::UpdateOrder::NoneWhileLeading;
+        expected.order = scenario_result::UpdateOrder::NoneWhileLeading;
     }
     if status == "Completed" {
         cluster.installed = leg.to.clone();

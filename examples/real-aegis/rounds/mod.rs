@@ -7,23 +7,23 @@
 //!
 //! It prints one line per round, and a summary line in the format that the test suites use.
 
-mod forget;
+mod baseline_loss;
 mod leg;
-mod own_loss;
+mod prune;
 mod script;
 
 use std::time::Duration;
 
 use aegis_updates_core::plans::strategy::OnNodeFailure;
-use aegis_updates_testbed::act::ScenarioResult;
-use aegis_updates_testbed::acts::plan_body;
 use aegis_updates_testbed::cluster::{Cluster, Tools};
+use aegis_updates_testbed::console::print_line;
 use aegis_updates_testbed::error::Error;
-use aegis_updates_testbed::live::print_line;
 use aegis_updates_testbed::load::{Acknowledged, Outcome};
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::releases::Release;
-use aegis_updates_testbed::scene::PlanAction;
+use aegis_updates_testbed::scenario_result::ScenarioResult;
+use aegis_updates_testbed::scenario_run::PlanAction;
+use aegis_updates_testbed::scenarios::plan_body;
 use leg::{Leg, LegOutcome, run_leg};
 use script::{ReturnMethod, Script};
 use serde_json::json;
@@ -96,7 +96,7 @@ pub async fn run(
         let violations = final_read_back(&fixture, &mut tally).await;
         tally.violations += violations.len();
         if violations.is_empty() {
-            own_loss::measure(&fixture.cluster).await?;
+            baseline_loss::measure(&fixture.cluster).await?;
         }
         if keep || !violations.is_empty() {
             print_violations(&mut fixture.cluster, &violations);
@@ -202,7 +202,7 @@ async fn roll_forward_and_back(
     writes.extend(return_writes);
     fixture
         .kept
-        .extend(forget::keep_sample(writes, &fixture.cluster.databases()).await?);
+        .extend(prune::keep_sample(writes, &fixture.cluster.databases()).await?);
     Ok(())
 }
 

@@ -28,12 +28,12 @@ use serde::de::DeserializeOwned;
 
 use super::channel::Acceptor;
 use super::connections::Lane;
-use super::contact::Reachability;
 use super::dialer::{CallError, Dialer};
 use super::faults::MessageKind;
 use super::matched::MatchedIndexes;
 use super::piggyback::piggybacked;
 use super::quiet::QuietPeriods;
+use super::reachability::Reachability;
 use super::wire::{self, AppendResponse, ChunkResponse, InstallResponse};
 use crate::application::Node;
 use crate::encoding::{decode, encode};

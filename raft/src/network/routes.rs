@@ -22,8 +22,8 @@ use tokio::time::timeout;
 
 use super::Body;
 use super::client::Network;
-use super::heard::LeaderContact;
 use super::lateness::{DelayEstimator, SendTime};
+use super::leader_contact::LeaderContact;
 use super::wire::{self, ChunkResponse, InstallResponse, ReadIndexResponse};
 use crate::encoding::{decode, encode};
 use crate::pki::keys_match;

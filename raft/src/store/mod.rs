@@ -13,12 +13,12 @@ mod columns;
 mod database;
 mod disk;
 mod identity;
-mod image;
 mod log;
 mod open;
 mod recover;
 mod reports;
 mod rewrite;
+mod snapshot;
 mod state;
 #[cfg(test)]
 mod suite;
@@ -30,13 +30,13 @@ use serde::{Deserialize, Serialize};
 pub use self::clock::{ClockReading, HostClock, SystemClock};
 pub(crate) use self::disk::Disk;
 pub use self::identity::{Identity, OpenError, Presence};
-#[doc(hidden)]
-pub use self::image::rows as image_rows;
-pub(crate) use self::image::{Chunk, ReceiveError, SnapshotFile, SnapshotReceiver, verify};
 #[cfg(test)]
 pub(crate) use self::log::LogStore;
 pub use self::open::{Store, raise_format};
 pub use self::rewrite::{StateRows, rewrite_state};
+#[doc(hidden)]
+pub use self::snapshot::rows as image_rows;
+pub(crate) use self::snapshot::{Chunk, ReceiveError, SnapshotFile, SnapshotReceiver, verify};
 pub(crate) use self::state::StateMachine;
 
 /// The index of a log entry and the local time at which this member appended it.

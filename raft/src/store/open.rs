@@ -14,8 +14,9 @@ use super::columns::{self, key};
 use super::database::Database;
 use super::disk::Disk;
 use super::identity::{Identity, OpenError, Presence};
-use super::image::{self, SnapshotReceiver};
 use super::log::LogStore;
+use super::snapshot;
+use super::snapshot::SnapshotReceiver;
 use super::state::StateMachine;
 use crate::application::Application;
 use crate::durable::{sync_directory, sync_file};
@@ -80,8 +81,8 @@ impl Store {
         let snapshot_dir = dir.join(SNAPSHOT_DIR);
         let disk = Disk::load(database, Arc::new(clock), identity, &snapshot_dir)
             .map_err(|error| unreadable(dir, error))?;
-        image::resume(&disk)
-            .and_then(|()| image::clean_up(&disk))
+        snapshot::resume(&disk)
+            .and_then(|()| snapshot::clean_up(&disk))
             .map_err(|error| unreadable(dir, error))?;
         Ok(Self {
             disk: Arc::new(disk),

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::columns::{AFTER_ALL, JOURNAL, STATE, key};
 use super::disk::Disk;
-use super::image::{Builder, SnapshotFile, install, state_rows};
+use super::snapshot::{Builder, SnapshotFile, install, state_rows};
 use crate::application::{
     Application, Applied, Column, EntryContext, EntryKind, Node, RestoreError, Row, StoredRow,
 };

@@ -3,11 +3,11 @@
 
 mod support;
 
-mod authority;
+mod ca_rotation;
 mod cluster;
 mod crash;
-mod departed;
 mod elections;
+mod failover;
 mod network;
 mod restored;
 mod store;

@@ -26,7 +26,7 @@ use aegis_updates_server::config::load::load;
 use aegis_updates_server::config::{Config, DEFAULT_PATH, LogFormat};
 use aegis_updates_server::daemon::adopt::AdoptOptions;
 use aegis_updates_server::daemon::recover::Survivor;
-use aegis_updates_server::daemon::{Error, Options, adopt, form, host, serve as daemon};
+use aegis_updates_server::daemon::{Error, Options, adopt, bootstrap, host, serve as daemon};
 pub use compat::{init, run_database};
 use serde_json::json;
 use tracing_subscriber::EnvFilter;
@@ -227,14 +227,14 @@ fn init_dev_cluster(config: &Config) -> Result<(), Exit> {
                    create a multi-host cluster, run `aegis-updates cluster init`";
         return Err(fail(Exit::Configuration, why));
     }
-    match form::init(config, None) {
+    match bootstrap::init(config, None) {
         Ok(formed) => {
             let cluster = &formed.identity.cluster;
             note!("Created single-host cluster {cluster}. Admin token (shown only once):");
             term::data(formed.token.reveal());
             Ok(())
         }
-        Err(form::Error::Member { cluster, .. }) => {
+        Err(bootstrap::Error::Member { cluster, .. }) => {
             note!("Using existing cluster {cluster}. Its tokens are unchanged.");
             Ok(())
         }
@@ -283,7 +283,7 @@ fn load_authority((certificate, key): (PathBuf, PathBuf)) -> Result<Authority, S
         let text = std::fs::read_to_string(path);
         text.map_err(|error| format!("failed to read {}: {error}", path.display()))
     };
-    let given = Authority::import(&read(&certificate)?, &read(&key)?, form::wall_now());
+    let given = Authority::import(&read(&certificate)?, &read(&key)?, bootstrap::wall_now());
     given.map_err(|error| error.to_string())
 }
 
@@ -346,7 +346,7 @@ fn init_with_ca(path: &Path, given: Option<Authority>, globals: &Globals) -> Exi
     let Some(config) = read_valid_config(path) else {
         return Exit::Configuration;
     };
-    match form::init(&config, given) {
+    match bootstrap::init(&config, given) {
         Ok(formed) => {
             let cluster = &formed.identity.cluster;
             let fingerprint = formed.ca_fingerprint;
@@ -384,7 +384,7 @@ pub async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
         Ok(ticket) => ticket,
         Err(exit) => return exit,
     };
-    match form::join(&config, &ticket).await {
+    match bootstrap::join(&config, &ticket).await {
         Ok(identity) => {
             match globals.output {
                 Format::Json | Format::Yaml => print_json(&json!({
@@ -410,17 +410,17 @@ pub async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
     }
 }
 
-fn report_bootstrap_error(error: form::Error) -> Exit {
+fn report_bootstrap_error(error: bootstrap::Error) -> Exit {
     let exit = match &error {
-        form::Error::Refused(_) | form::Error::Member { .. } | form::Error::Owned { .. } => {
-            Exit::Refused
-        }
-        form::Error::Origins(_) => Exit::Configuration,
-        form::Error::Unreachable(_) => Exit::Unavailable,
-        form::Error::Identity(_)
-        | form::Error::Credentials(_)
-        | form::Error::Directories(_)
-        | form::Error::Former(_) => Exit::Storage,
+        bootstrap::Error::Refused(_)
+        | bootstrap::Error::Member { .. }
+        | bootstrap::Error::Owned { .. } => Exit::Refused,
+        bootstrap::Error::Origins(_) => Exit::Configuration,
+        bootstrap::Error::Unreachable(_) => Exit::Unavailable,
+        bootstrap::Error::Identity(_)
+        | bootstrap::Error::Credentials(_)
+        | bootstrap::Error::Directories(_)
+        | bootstrap::Error::Former(_) => Exit::Storage,
     };
     fail(exit, error)
 }

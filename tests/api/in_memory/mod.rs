@@ -3,12 +3,12 @@
 //!
 //! Requests go straight to the router. The other API tests cover sockets and real members.
 
-mod client;
-mod conforming;
-mod document;
-mod page;
+mod client_retries;
+mod openapi;
 mod releases;
-mod stream;
+mod response_schemas;
+mod streaming_body;
+mod web_page;
 
 use std::iter::successors;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use aegis_updates_api::PREFIX;
 use aegis_updates_cli::Cli;
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_server::control::service::{Unavailable, WriteError};
-use aegis_updates_server::http::api::ApiState;
 use aegis_updates_server::http::error::Problem;
 use aegis_updates_server::http::middleware::limiter::Limiter;
 use aegis_updates_server::http::route::Route;
 use aegis_updates_server::http::router::{ROUTES, router};
-use aegis_updates_testbed::in_process::memory::{InMemoryService, TTL_MS, secret_of};
+use aegis_updates_server::http::state::ApiState;
+use aegis_updates_testbed::in_process::service::{InMemoryService, TTL_MS, secret_of};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, Method, Request, StatusCode};
 use clap::{CommandFactory as _, Parser as _};

@@ -18,9 +18,9 @@ use aegis_updates_testbed::simulation::random::Random;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::checks::registers::OpKind;
-use super::setting::add_release;
-use super::world::ChaosCluster;
+use super::checks::linearizability::OpKind;
+use super::cluster::ChaosCluster;
+use super::round_config::add_release;
 
 /// The maximum number of plans that clients create in a round. Rollbacks of finished plans can
 /// exceed it.

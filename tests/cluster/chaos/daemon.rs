@@ -11,7 +11,7 @@ use aegis_updates_api::member::Identity;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::host_machine::Host;
-use aegis_updates_host::boot::BootClock;
+use aegis_updates_host::boot_clock::BootClock;
 use aegis_updates_host::driver::Driver;
 use aegis_updates_host::ledger_file::LedgerFile;
 use aegis_updates_host::readiness::{ReadinessSwitch, State};
@@ -19,10 +19,10 @@ use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy};
 use aegis_updates_raft::pki::{Authority, Credentials};
 use aegis_updates_raft::store::{self, Presence, Store};
+use aegis_updates_server::control::agent_link::AgentLink;
 use aegis_updates_server::control::evidence::SampleStore;
 use aegis_updates_server::control::machine::{PublishedState, StateMachine};
 use aegis_updates_server::control::member_service::{Keys, MemberService};
-use aegis_updates_server::control::own_host::AgentLink;
 use aegis_updates_server::control::peers::server::{ServiceCell, handler};
 use aegis_updates_server::control::replica::{Replica, Timeouts};
 use aegis_updates_server::control::{member_service, reconciler, term};
@@ -30,10 +30,10 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::acts::ModelEffects;
+use super::checked_machine::CheckedMachine;
+use super::cluster::ChaosCluster;
+use super::model_effects::ModelEffects;
 use super::platform;
-use super::watched::CheckedMachine;
-use super::world::ChaosCluster;
 use crate::support::{CLUSTER, StubHost, TIMING, WAIT_TIMEOUT};
 
 /// The part of a member that survives while its daemon is dead: its identity, address, directory

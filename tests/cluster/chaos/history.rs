@@ -8,9 +8,10 @@ use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::state_machine::state::State;
 use tokio::time::Instant;
 
-use super::checks::oracle::{self, WriteOutcome};
-use super::checks::order::{self, IndexedRequest};
-use super::checks::registers::{self, ObservedPlan, Op, OpKind};
+use super::checks::durability::WriteOutcome;
+use super::checks::linearizability::{ObservedPlan, Op, OpKind};
+use super::checks::real_time_order::IndexedRequest;
+use super::checks::{durability, linearizability, real_time_order};
 
 pub struct History {
     start: Instant,
@@ -95,10 +96,10 @@ impl History {
             }
         };
         let present = state.tokens.keys().cloned().collect();
-        judged("I12", oracle::check(&records.tokens, &present));
-        judged("I13 by place", order::check(&records.requests));
+        judged("I12", durability::check(&records.tokens, &present));
+        judged("I13 by place", real_time_order::check(&records.requests));
         for plan in records.plans() {
-            let found = registers::check(&records.history_of(plan));
+            let found = linearizability::check(&records.history_of(plan));
             judged("I13", found.map_err(|detail| format!("{plan}: {detail}")));
             if !state.plans.contains_key(&plan) {
                 judged("I12", Err(format!("{plan} was seen and is lost")));

@@ -8,8 +8,8 @@ use aegis_updates_server::control::machine::PublishedState;
 use aegis_updates_server::control::member_service::MemberService;
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use super::cluster::ChaosCluster;
 use super::daemon::{MemberHost, open};
-use super::world::ChaosCluster;
 use crate::support::WAIT_TIMEOUT;
 
 /// One run of a daemon, from its start until it is killed.

@@ -8,29 +8,29 @@
 //!
 //! `ROUNDS` sets the number of rounds, `FROM` the first seed, and `AT_ONCE` the concurrency.
 
-pub mod acts;
 pub mod backup;
+pub mod bootstrap;
+pub mod checked_machine;
 pub mod checks;
 pub mod clients;
+pub mod cluster;
+pub mod coverage;
 pub mod daemon;
-pub mod fleet;
-pub mod forming;
+pub mod faults;
 pub mod history;
+pub mod idempotent_writes;
 #[cfg(not(feature = "replay"))]
 mod member;
-pub mod met;
-pub mod moves;
+pub mod membership;
+pub mod model_effects;
+pub mod model_hosts;
+pub mod network;
 #[cfg(not(feature = "replay"))]
 mod platform;
 #[cfg(not(feature = "replay"))]
 mod real_time;
 pub mod round;
-pub mod setting;
-pub mod traces;
-pub mod trouble;
-pub mod watched;
-pub mod weather;
-pub mod world;
+pub mod round_config;
 
 #[cfg(feature = "replay")]
 use crate::replay::{member, platform};

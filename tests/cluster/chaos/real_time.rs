@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tracing_subscriber::EnvFilter;
 
-use super::met::Coverage;
-use super::setting::RoundConfig;
+use super::coverage::Coverage;
+use super::round_config::RoundConfig;
 
 /// The number of rounds in CI. Six rounds are only a smoke test, and long runs are started on
 /// demand.

@@ -8,7 +8,7 @@ use aegis_updates_api::member::Consistency;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::state_machine::commands::{Command, ResumePlan};
-use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_server::control::service::{Service, WriteError};
 use aegis_updates_testbed::simulation::random::Random;
@@ -16,12 +16,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::checks::registers::OpKind;
+use super::checks::linearizability::OpKind;
 use super::clients::Client;
-use super::met::Coverage;
-use super::setting::RoundConfig;
-use super::trouble::{FaultInjector, supervise};
-use super::world::ChaosCluster;
+use super::cluster::ChaosCluster;
+use super::coverage::Coverage;
+use super::faults::{FaultInjector, supervise};
+use super::round_config::RoundConfig;
 use crate::support::admin_call;
 
 /// How long the cluster may take to settle. The longest plan deadlines are a minute, and several
@@ -285,7 +285,7 @@ async fn collect_violations(cluster: &Arc<ChaosCluster>) -> Vec<String> {
     let states = cluster.states();
     let digests: Vec<_> = states
         .iter()
-        .map(|(id, state)| (*id, state.head.applied, image::digest(state)))
+        .map(|(id, state)| (*id, state.head.applied, persistence::digest(state)))
         .collect();
     for (id, applied, digest) in &digests {
         let (first, at, known) = &digests[0];

@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 
 use super::platform;
 use super::stage::{self, Order, Software};
+use crate::chaos::cluster::World;
 use crate::chaos::daemon::{Place, open};
-use crate::chaos::world::World;
 
 /// The percentage of kills that are power cuts, which lose unsynced writes.
 const POWER_CUTS: u64 = 50;

@@ -20,8 +20,8 @@ use std::time::Instant;
 use aegis_updates_testbed::simulation::random::Random;
 use tracing_subscriber::EnvFilter;
 
-use crate::chaos::met::Met;
-use crate::chaos::setting::Setting;
+use crate::chaos::coverage::Met;
+use crate::chaos::round_config::Setting;
 
 const SEEDS_DEFAULT: u64 = 20;
 /// A run with at least this many seeds must cover every kind of fault.
@@ -80,7 +80,7 @@ fn seeds() {
                 eprintln!("seed {seed}: trace {} {}", ended.trace, ended.told);
             }
             if !ended.wrong.is_empty() {
-                let again = format!("again: cargo xtask nets --seeds 1 --from {seed} replay");
+                let again = format!("again: cargo xtask suites --seeds 1 --from {seed} replay");
                 let what = format!(
                     "seed {seed}: {}\n{}\n{again}",
                     ended.told,

@@ -18,10 +18,10 @@ use tokio::sync::oneshot;
 use turmoil::{Builder, Sim};
 
 use super::platform;
-use crate::chaos::met::Met;
+use crate::chaos::coverage::Met;
 use crate::chaos::round;
 use crate::chaos::round::Ended;
-use crate::chaos::setting::Setting;
+use crate::chaos::round_config::Setting;
 
 /// The code that a turmoil host runs until it is crashed.
 pub type Software = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = turmoil::Result>>>>;

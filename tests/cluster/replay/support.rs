@@ -3,7 +3,7 @@
 
 use std::time::{Duration, SystemTime};
 
-pub use crate::calls::{CLUSTER, LATE, StubHost, TIMING, client, eventually, token};
+pub use crate::helpers::{CLUSTER, LATE, StubHost, TIMING, client, eventually, token};
 
 /// Returns a fixed time. The replay suite has no TLS, so certificate validity does not matter.
 pub fn wall_now() -> SystemTime {

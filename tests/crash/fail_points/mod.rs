@@ -6,9 +6,9 @@
 
 mod labels;
 
-pub mod armed;
+pub mod control;
 
-mod behind;
-mod forming;
+mod bootstrap;
+mod log_truncation;
 mod rolls;
-mod truncated;
+mod snapshot_install;

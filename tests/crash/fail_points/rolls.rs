@@ -12,9 +12,10 @@ use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::release::digest_of;
 
-use super::armed;
+use super::control;
 use super::labels::{Scenario, selected_labels};
-use crate::one_node::{self, host};
+use crate::helpers;
+use crate::helpers::host;
 use crate::tally::Tally;
 
 /// The time allowed from the crash to the end of the plan.
@@ -50,14 +51,14 @@ async fn sweep(cases: &[(&'static str, Scenario)], tally: &mut Tally) {
         for _ in 0..TRIES_MAX {
             let mut cluster = match present.take() {
                 Some(cluster) => cluster,
-                None => armed::cluster().await,
+                None => control::cluster().await,
             };
             outcome = run_case(&mut cluster, label, *scenario, number).await;
             number += 1;
             println!("{label:<24}{outcome:?}");
             match &outcome {
                 Ok(_) => present = Some(cluster),
-                Err(why) if why.starts_with(armed::NOT_REACHED) => continue,
+                Err(why) if why.starts_with(control::NOT_REACHED) => continue,
                 // After a violation, further results from this cluster would be meaningless.
                 Err(_) => println!("its directory: {}", cluster.keep().display()),
             }
@@ -91,15 +92,15 @@ async fn run_case(
         Scenario::Roll(nth) => nth,
         _ => 1,
     };
-    armed::arm(&directory, label, nth);
+    control::arm(&directory, label, nth);
     if scenario == Scenario::Restart {
         cluster.host_mut(&dying).unwrap().kill().await.unwrap();
         cluster.start_daemon(&dying).unwrap();
     }
-    let plan = one_node::start_plan(cluster, &release, &url, &rolled).await;
-    armed::wait_for_crash(cluster.host_mut(&dying).unwrap(), label, WAIT_TIMEOUT).await?;
+    let plan = helpers::start_plan(cluster, &release, &url, &rolled).await;
+    control::wait_for_crash(cluster.host_mut(&dying).unwrap(), label, WAIT_TIMEOUT).await?;
     let both = [old.as_str(), release.sha256.as_str()];
-    armed::check_installed(host(cluster, &rolled), &both)?;
+    control::check_installed(host(cluster, &rolled), &both)?;
     cluster.start_daemon(&dying).unwrap();
     let ends = |fact: &Fact| match fact {
         Fact::PlanStatus { plan: of, to, .. } if *of == plan => {
@@ -117,10 +118,10 @@ async fn run_case(
     if to != "Completed" {
         return Err(format!("ended {to}: {detail:?}"));
     }
-    armed::check_installed(host(cluster, &rolled), &[&release.sha256])?;
+    control::check_installed(host(cluster, &rolled), &[&release.sha256])?;
     stage::wait_all_healthy(cluster, &observer).await;
     check_binaries(&observer, &both, &rolled)?;
-    armed::wait_until_members_agree(cluster).await;
+    control::wait_until_members_agree(cluster).await;
     Ok(to)
 }
 
@@ -140,7 +141,7 @@ fn check_binaries(observer: &Observer, allowed: &[&str], rolled: &str) -> Result
 /// Returns the node to update and the node whose daemon crashes. Cases alternate between a follower
 /// and the leader.
 async fn choose_nodes(cluster: &Cluster, scenario: Scenario, number: usize) -> (String, String) {
-    let leader = one_node::leader(cluster).await;
+    let leader = helpers::leader(cluster).await;
     let names = cluster.names();
     let follower = names.into_iter().find(|name| *name != leader).unwrap();
     match scenario {

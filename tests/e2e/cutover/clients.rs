@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::http_client;
+use aegis_updates_testbed::http_client::Connection;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
-use aegis_updates_testbed::wire::{self, Connection};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};
@@ -111,7 +112,7 @@ struct Client {
 impl Client {
     async fn run(mut self) {
         loop {
-            let ready = wire::get(&self.probe, "/ready", WAIT_TIMEOUT).await;
+            let ready = http_client::get(&self.probe, "/ready", WAIT_TIMEOUT).await;
             if matches!(ready, Ok((StatusCode::OK, _)))
                 && let Ok(mut link) = Connection::connect(&self.database, WAIT_TIMEOUT).await
             {

@@ -4,8 +4,8 @@
 //! Midway through each cutover, n1 is partitioned from the other members and n2 reboots. The test
 //! also follows the runbook for a partition.
 
+mod checks;
 mod clients;
-mod judged;
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::state_machine::standing::{Residency, Transition};
+use aegis_updates_core::state_machine::scope_status::{Residency, Transition};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;
@@ -26,13 +26,13 @@ use aegis_updates_testbed::support::http::request;
 use aegis_updates_testbed::support::wait::wait_until;
 use aegis_updates_testbed::timings::Timings;
 use clients::{CLIENTS, Clients};
-use judged::SessionOutcomes;
 use serde_json::json;
 
+use self::checks::SessionOutcomes;
 use crate::hard_fork::reboot;
-use crate::rolls::NAMES;
-use crate::rounds::ground::{FaultCluster, TIMINGS};
-use crate::rounds::strike::both_ways;
+use crate::roll_tracker::NAMES;
+use crate::rounds::fault_cluster::{FaultCluster, TIMINGS};
+use crate::rounds::faults::both_ways;
 
 /// Long enough that the plan survives the loss of quorum while n1 is partitioned and n2 reboots.
 const QUORUM_LOSS_GRACE: Millis = Millis(60_000);
@@ -185,8 +185,8 @@ async fn cut_over(
     };
     assert_eq!((after.residency, after.failure), (residency, None));
     let responses = &clients.responses()[begin..];
-    let gap_ms = judged::gap_us(responses, old, new).unwrap() / 1_000;
-    let outcomes = judged::session_outcomes(responses, old).unwrap();
+    let gap_ms = checks::gap_us(responses, old, new).unwrap() / 1_000;
+    let outcomes = checks::session_outcomes(responses, old).unwrap();
     let answers = responses.len();
     println!("{old} to {new}: {answers} answers, nobody served for {gap_ms} ms, {outcomes:?}");
     outcomes
@@ -227,5 +227,5 @@ async fn cutover_aborts_or_delegates_sessions_without_version_overlap() {
             "{command}"
         );
     }
-    assert_eq!(judged::find_overlap(&observer.observations()), None);
+    assert_eq!(checks::find_overlap(&observer.observations()), None);
 }

@@ -17,7 +17,7 @@ use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::node::NodeSetup;
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::wait_for;
-use aegis_updates_testbed::{acts, stage, wire};
+use aegis_updates_testbed::{http_client, scenarios, stage};
 use reqwest::StatusCode;
 use rustix::process::Signal;
 use serde_json::json;
@@ -42,7 +42,7 @@ async fn away() {
             .publish(&Recipe::healthy(&version), &version)
             .await
             .unwrap();
-        let body = acts::plan_body(&cluster, &release, &url, OnNodeFailure::RollbackNode);
+        let body = scenarios::plan_body(&cluster, &release, &url, OnNodeFailure::RollbackNode);
         let plan = cluster.api.start_plan(&body, &version).await.unwrap();
         let [one, two, three] = [0, 1, 2].map(|host| time_out_of_rotation(&cluster.hosts[host]));
         let (one, two, three) = tokio::join!(one, two, three);
@@ -102,7 +102,8 @@ async fn time_out_of_rotation(host: &Host) -> u64 {
     let wait_for_readiness = async |ready: bool| {
         let end = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < end {
-            let response = wire::get(&host.ports.probes.address(), "/ready", WAIT_TIMEOUT).await;
+            let response =
+                http_client::get(&host.ports.probes.address(), "/ready", WAIT_TIMEOUT).await;
             if matches!(response, Ok((StatusCode::OK, _))) == ready {
                 return Instant::now();
             }

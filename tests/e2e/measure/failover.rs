@@ -13,14 +13,14 @@ use aegis_updates_testbed::journal::{Journal, Record};
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
-use aegis_updates_testbed::{acts, stage};
+use aegis_updates_testbed::{scenarios, stage};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::writers::Writers;
 use super::{DiskLoad, TIMINGS, env_number, percentile};
-use crate::callers::principals;
+use crate::outage_clients::principals;
 
 /// A failover that is slower than this, or was not measured, is printed with the record that
 /// followed it.
@@ -137,7 +137,7 @@ async fn begin(
         .publish(&Recipe::healthy(&version), &version)
         .await
         .unwrap();
-    let mut body = acts::plan_body(cluster, &release, &url, OnNodeFailure::RollbackNode);
+    let mut body = scenarios::plan_body(cluster, &release, &url, OnNodeFailure::RollbackNode);
     body["nodes"] = json!([node]);
     let others = cluster.hosts.iter().filter(|host| host.name != leader);
     let api = Api {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::writers::Writers;
 use super::{CpuLoad, DiskLoad, TIMINGS, env_number, percentile};
-use crate::callers::principals;
+use crate::outage_clients::principals;
 
 /// Delay between two transfers.
 const PAUSE: Duration = Duration::from_millis(500);

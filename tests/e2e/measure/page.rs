@@ -6,7 +6,7 @@ use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::run_cli_ok;
 use aegis_updates_testbed::support::browser::Browser;
 
-use crate::browser::{create_token, roll};
+use crate::web_page::{create_token, roll};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "for people: `cargo xtask measure page`"]

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use aegis_updates_testbed::error::Error;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
-use aegis_updates_testbed::tape::Fault;
+use aegis_updates_testbed::trace::Fault;
 use aegis_updates_testbed::wait::wait_until;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
-use super::net::Network;
-use super::reach::is_dropped;
-use crate::rounds::ground::FaultCluster;
+use super::network::Network;
+use super::reachability::is_dropped;
+use crate::rounds::fault_cluster::FaultCluster;
 
 /// Longer than the longest election and a permit's lease, but shorter than the quorum-loss grace
 /// period.

@@ -9,8 +9,8 @@
 //! once.
 
 mod cuts;
-mod net;
-mod reach;
+mod network;
+mod reachability;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,14 +20,14 @@ use aegis_updates_core::plans::progress::Step;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::rules;
-use aegis_updates_testbed::tape::Trace;
+use aegis_updates_testbed::trace::Trace;
 use cuts::{CUTS, Cut, wait_for_agreed_leader};
-use net::Network;
 use tokio::time::Instant;
 
-use crate::rolls::NAMES;
-use crate::rounds::ground::{FaultCluster, tools};
-use crate::rounds::play::{RoundResult, run_round_with};
+use self::network::Network;
+use crate::roll_tracker::NAMES;
+use crate::rounds::fault_cluster::{FaultCluster, tools};
+use crate::rounds::runner::{RoundResult, run_round_with};
 use crate::rounds::script::{FaultKind, FaultTarget, Random, ReleaseKind, Script};
 use crate::rounds::{check_trace_file, env_number};
 
@@ -110,7 +110,7 @@ async fn cuts() {
         } else {
             let directory = place.test_cluster.cluster.keep().display();
             println!(
-                "  kept: {directory}\n  again: ROUNDS=1 FROM={number} cargo nextest run --test daemons namespaces::cuts --no-capture"
+                "  kept: {directory}\n  again: ROUNDS=1 FROM={number} cargo nextest run --test e2e namespaces::cuts --no-capture"
             );
         }
         tally.violations.extend(bad);

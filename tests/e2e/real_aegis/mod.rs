@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::front::LoadBalancer;
 use aegis_updates_testbed::haproxy::Haproxy;
+use aegis_updates_testbed::load_balancer::LoadBalancer;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};

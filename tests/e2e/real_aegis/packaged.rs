@@ -1,5 +1,5 @@
 //! The same roll and rollback from the Debian package, on three hosts with a systemd each.
-//! `cargo xtask hosts systemd|pm2 --data` runs it. With `STOP_SECONDS=2` in the environment, the
+//! `cargo xtask lab systemd|pm2 --data` runs it. With `STOP_SECONDS=2` in the environment, the
 //! process manager would kill a stopping database, so the daemon cannot ask it for a stop.
 
 use std::path::Path;
@@ -77,7 +77,7 @@ async fn start_hosts(lab: &Path, releases: [&Release; 2]) -> Child {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the package and three hosts: cargo xtask hosts systemd --data"]
+#[ignore = "needs the package and three hosts: cargo xtask lab systemd --data"]
 async fn roll_and_rollback() {
     let (old, new) = (server(OLD).unwrap(), server(NEW).unwrap());
     let directory = tempfile::tempdir().unwrap();

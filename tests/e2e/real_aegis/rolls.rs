@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use aegis_updates_testbed::front::LoadBalancer;
+use aegis_updates_testbed::load_balancer::LoadBalancer;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};

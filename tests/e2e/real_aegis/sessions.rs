@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use aegis_updates_http_client as outgoing;
+use aegis_updates_http_client as http_client;
 use aegis_updates_http_client::TlsTrust;
 use reqwest::{RequestBuilder, Response, StatusCode};
 use serde_json::Value;
@@ -50,7 +50,7 @@ impl Sessions {
     }
 
     async fn log_in(&self, node: &str) -> reqwest::Result<String> {
-        let client = outgoing::builder(TlsTrust::NoCertificates).build()?;
+        let client = http_client::builder(TlsTrust::NoCertificates).build()?;
         let login = client.post(format!("http://{}/api/v1/auth/login", self.nodes[node]));
         let response = login
             .json(&self.credentials)

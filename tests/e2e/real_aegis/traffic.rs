@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_http_client as outgoing;
+use aegis_updates_http_client as http_client;
 use aegis_updates_http_client::TlsTrust;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -50,7 +50,9 @@ impl Client {
         path: &str,
         body: Option<Value>,
     ) -> Result<Value, String> {
-        let client = outgoing::builder(TlsTrust::NoCertificates).build().unwrap();
+        let client = http_client::builder(TlsTrust::NoCertificates)
+            .build()
+            .unwrap();
         let mut request = client.request(method, format!("http://{}/api/v1/{path}", self.address));
         request = request
             .header("x-forwarded-for", "192.0.2.9")

@@ -6,18 +6,18 @@
 //!
 //! `ROUNDS=n FROM=number` runs `n` rounds from that number. By default, two dissimilar rounds run.
 
-mod approved;
-mod evidence;
-pub mod ground;
+mod approvals;
+mod background;
+pub mod fault_cluster;
+pub mod faults;
+pub mod host_faults;
 mod links;
-pub mod machine;
-mod members;
-mod orders;
-pub mod play;
+mod membership;
+mod operator;
+mod recovery;
+pub mod runner;
 pub mod script;
-pub mod strike;
-mod upkeep;
-mod way_out;
+mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -25,11 +25,12 @@ use std::path::{Path, PathBuf};
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::rules;
-use aegis_updates_testbed::tape::Trace;
-use ground::{FaultCluster, TIMINGS};
-use play::run_round;
+use aegis_updates_testbed::trace::Trace;
 use script::{FAULT_KINDS, FAULTY_RELEASES, FaultKind, ReleaseKind, Script};
 use tokio::time::Instant;
+
+use self::fault_cluster::{FaultCluster, TIMINGS};
+use self::runner::run_round;
 
 /// The default rounds: a partition while a good release rolls, and a killed daemon while a bad
 /// release fails.
@@ -58,7 +59,7 @@ async fn rounds() {
     for seed in seeds {
         let mut script = Script::of(seed);
         println!("{script}");
-        if let Some(tool) = machine::missing_requirement(script.fault) {
+        if let Some(tool) = host_faults::missing_requirement(script.fault) {
             println!("  left out: needs {tool}");
             *tally.faults.entry("left_out").or_default() += 1;
             continue;
@@ -84,7 +85,7 @@ async fn rounds() {
         } else if !bad.is_empty() {
             let directory = ground.cluster.keep().display();
             println!(
-                "  kept: {directory}\n  again: ROUNDS=1 FROM={seed} cargo nextest run --test daemons rounds::rounds --no-capture"
+                "  kept: {directory}\n  again: ROUNDS=1 FROM={seed} cargo nextest run --test e2e rounds::rounds --no-capture"
             );
         }
         tally.violations.extend(bad);
@@ -142,7 +143,12 @@ async fn run_and_check_round(
     if script.haproxy {
         *tally.covered.entry("haproxy".to_owned()).or_default() += 1;
     }
-    for what in result.tape.events.iter().filter_map(upkeep::coverage_name) {
+    for what in result
+        .tape
+        .events
+        .iter()
+        .filter_map(background::coverage_name)
+    {
         *tally.covered.entry(what.to_owned()).or_default() += 1;
     }
     for status in result.statuses {
@@ -187,7 +193,8 @@ impl Tally {
         println!("at least: every trouble {MIN_INJECTIONS} times");
         let injections = |fault: &FaultKind| self.faults.get(fault.name()).copied().unwrap_or(0);
         let lacking = FAULT_KINDS.iter().filter(|fault| {
-            machine::missing_requirement(**fault).is_none() && injections(fault) < MIN_INJECTIONS
+            host_faults::missing_requirement(**fault).is_none()
+                && injections(fault) < MIN_INJECTIONS
         });
         lacking.map(|fault| fault.name()).collect()
     }

@@ -3,8 +3,8 @@
 //! While the members compute their digests, a write fence rejects changes to the operator-managed
 //! state. The tests record every write and check the result against invariant I19.
 
-mod diverged;
-mod struck;
+mod crashes;
+mod divergence;
 
 use aegis_updates_api::snapshots::{Snapshot, Snapshots, StateSnapshotResponse};
 use aegis_updates_core::base::ids::SnapshotId;
@@ -12,10 +12,10 @@ use aegis_updates_core::base::limits::FENCE_MAX;
 use aegis_updates_testbed::api::{self, Api};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
-use aegis_updates_testbed::rules::i19;
+use aegis_updates_testbed::rules::write_fence;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
-use aegis_updates_testbed::tape::{Trace, TraceEvent};
+use aegis_updates_testbed::trace::{Trace, TraceEvent};
 use serde_json::json;
 
 /// Creates an administrator client that calls only this member and has its own rate limit.
@@ -78,13 +78,13 @@ async fn check_fences(cluster: &Cluster, lines: Vec<TraceEvent>) -> u64 {
         ..Trace::default()
     };
     tape.add_facts(&journal.records);
-    assert_eq!(i19::check(&tape), Vec::<String>::new());
+    assert_eq!(write_fence::check(&tape), Vec::<String>::new());
     let answered = |wanted| {
         tape.token_requests()
             .filter(|(_, status)| *status == wanted)
             .count()
     };
-    let longest = i19::longest_fence_ms(&tape);
+    let longest = write_fence::longest_fence_ms(&tape);
     println!(
         "{} writes were acknowledged and {} fenced; the longest fence was up for {longest} ms of the \
          cluster's time, and one is due to come down after {FENCE_MAX}",

@@ -4,8 +4,8 @@
 //! `cargo xtask upgrade` builds the release and runs this test.
 
 mod digests;
+mod mixed_cluster;
 mod processes;
-mod scene;
 
 use std::process::Stdio;
 
@@ -18,8 +18,8 @@ use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 
 use self::digests::{Comparison, DigestPoller};
+use self::mixed_cluster::{Build, MixedCluster};
 use self::processes::DatabasePids;
-use self::scene::{Build, MixedCluster};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// Long enough to replace a daemon while one node is being updated.

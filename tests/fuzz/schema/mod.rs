@@ -4,7 +4,7 @@
 //! In addition, `monitor` compares the member's state before and after each request. No response
 //! may be a server error, and a rejected request must change nothing.
 
-mod watch;
+mod monitor;
 
 use std::path::PathBuf;
 use std::process::Output;
@@ -14,20 +14,20 @@ use std::time::Duration;
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_server::http::api::ApiState;
 use aegis_updates_server::http::middleware::limiter::Limiter;
 use aegis_updates_server::http::openapi;
 use aegis_updates_server::http::router::router;
+use aegis_updates_server::http::state::ApiState;
 use aegis_updates_server::http::transport::listen::serve_tcp;
+use aegis_updates_testbed::in_process::fixtures::{secret_of, spec, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
-use aegis_updates_testbed::in_process::scene::{secret_of, spec, token};
 use axum::middleware::from_fn_with_state;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use watch::Monitor;
 
+use self::monitor::Monitor;
 use crate::env_number;
 
 /// The environment variable with the path of the Python interpreter that `cargo xtask setup`
@@ -126,7 +126,7 @@ async fn serve(watch: &Arc<Monitor>, stop: &CancellationToken) -> String {
         watch.rig().member_service.clone(),
         Limiter::new(1_000_000, 1_000_000),
     );
-    let watched = router(&api).layer(from_fn_with_state(watch.clone(), watch::check_request));
+    let watched = router(&api).layer(from_fn_with_state(watch.clone(), monitor::check_request));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
     tokio::spawn(serve_tcp(listener, None, watched, stop.clone()));

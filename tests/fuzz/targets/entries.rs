@@ -4,11 +4,11 @@
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::state_machine::apply::apply;
-use aegis_updates_core::state_machine::check::check;
 use aegis_updates_core::state_machine::commands::{
     Command, ExecutePlan, OpenTerm, RecordQuorumLoss, RollBackPlan, Tick,
 };
-use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::invariants::check;
+use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::{Position, Submission};
@@ -54,7 +54,7 @@ fn check_input(sample: &EntrySample, bytes: &[u8]) -> Result<Verdict, String> {
     if !violations.is_empty() {
         return Err(format!("{violations:?} after {submission:?}"));
     }
-    image::take_changed_rows(&mut state)?;
+    persistence::take_changed_rows(&mut state)?;
     check_restore(&state)?;
     let Err(refusal) = outcome.result else {
         return check_later_commands(state, sample).map(|()| Verdict::Accepted);
@@ -121,7 +121,7 @@ fn effects(state: &State) -> Result<impl PartialEq, String> {
     let mut state = state.clone();
     // Any entry can change this flag, even if its command is rejected.
     state.head.membership.joint = false;
-    image::digest_of_effects(&state)
+    persistence::digest_of_effects(&state)
 }
 
 fn check_result_round_trip(result: &Result<Reply, Refusal>) -> Result<(), String> {
@@ -134,8 +134,8 @@ fn check_result_round_trip(result: &Result<Reply, Refusal>) -> Result<(), String
 
 /// Checks that the state is unchanged after it is encoded as rows and restored.
 fn check_restore(state: &State) -> Result<(), String> {
-    let read = image::restore(image::all_rows(state)?.into_iter())?;
-    if image::digest(&read)? == image::digest(state)? {
+    let read = persistence::restore(persistence::all_rows(state)?.into_iter())?;
+    if persistence::digest(&read)? == persistence::digest(state)? {
         Ok(())
     } else {
         Err("the state changed when it was restored from its rows".to_owned())

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::persistence;
 use aegis_updates_raft::application::Column;
 use aegis_updates_raft::store::image_rows;
 
@@ -18,7 +18,7 @@ fn images() {
     let path = dir.path().join("fuzzed.image");
     let mut seeds = Vec::new();
     for moment in entry_samples().iter().step_by(97) {
-        let rows = image::all_rows(&moment.state).expect("it is encoded");
+        let rows = persistence::all_rows(&moment.state).expect("it is encoded");
         let row = |(key, value)| (Column::Application, key, value);
         let mut rows: Vec<_> = rows.into_iter().map(row).collect();
         rows.push((Column::Journal, vec![0; 12], b"{}".to_vec()));
@@ -48,8 +48,8 @@ fn check_input(path: &Path, bytes: &[u8]) -> Result<Verdict, String> {
     }
     let application =
         |(column, key, value)| (column == Column::Application).then_some((key, value));
-    match image::restore(rows.into_iter().filter_map(application)) {
-        Ok(state) => image::digest(&state).map(|_| Verdict::Accepted),
+    match persistence::restore(rows.into_iter().filter_map(application)) {
+        Ok(state) => persistence::digest(&state).map(|_| Verdict::Accepted),
         Err(_) => Ok(Verdict::Rejected),
     }
 }

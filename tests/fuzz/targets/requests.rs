@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use aegis_updates_api::PREFIX;
 use aegis_updates_core::access::principal::Role;
-use aegis_updates_server::http::api::ApiState;
 use aegis_updates_server::http::middleware::limiter::Limiter;
 use aegis_updates_server::http::router::{ROUTES, router};
-use aegis_updates_testbed::in_process::memory::{InMemoryService, secret_of};
+use aegis_updates_server::http::state::ApiState;
+use aegis_updates_testbed::in_process::service::{InMemoryService, secret_of};
 use axum::body::Body;
 use axum::http::{Request, Response, header};
 use http_body_util::BodyExt as _;

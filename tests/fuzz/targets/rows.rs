@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::state_machine::check::check;
-use aegis_updates_core::state_machine::image::{all_rows, restore};
+use aegis_updates_core::state_machine::invariants::check;
+use aegis_updates_core::state_machine::persistence::{all_rows, restore};
 use aegis_updates_core::state_machine::table::Stored as Row;
 
 use crate::corpus::entry_samples;

@@ -12,7 +12,7 @@ use aegis_updates_core::host_machine::{
     HealthProbe, Host as Machine, Input, Now, Process, advance,
 };
 
-use super::small::{HOSTS, Message, Model, PLAN, name, new};
+use super::model::{HOSTS, Message, Model, PLAN, name, new};
 
 /// More rounds than any sequence of reports and invisible effects needs.
 const ROUNDS_MAX: u32 = 64;

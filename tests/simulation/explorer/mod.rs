@@ -8,16 +8,17 @@
 //! `model` defines the state and `moves` the transitions. `cluster` drives the log and the leader,
 //! and `host` drives the agents.
 
-mod group;
+mod cluster;
 mod host;
+mod model;
 mod moves;
-mod small;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use aegis_updates_core::base::digest::Digest;
 use moves::{FaultKind, Move};
-use small::{Model, Setup};
+
+use self::model::{Model, Setup};
 
 /// Default limit on the states of one exploration. The `STATES` variable overrides it.
 const STATES: u64 = 8_000;

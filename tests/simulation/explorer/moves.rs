@@ -8,7 +8,7 @@ use aegis_updates_core::state_machine::commands::{
     CancelPlan, Command, PausePlan, RecordHandoffFailure, RollBackPlan,
 };
 
-use super::small::{HOSTS, Model, PLAN, member, name};
+use super::model::{HOSTS, Model, PLAN, member, name};
 
 /// Longer than a permit's lease and a grant's maximum age, so that one time jump expires both.
 const JUMP_MS: u64 = 6_000;

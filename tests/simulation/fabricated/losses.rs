@@ -6,8 +6,8 @@ use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::plan::{Direction, Status};
 use aegis_updates_core::state_machine::commands::{Command, RecordQuorumLoss, Tick};
 use aegis_updates_core::state_machine::state::State;
-use aegis_updates_testbed::simulation::invariants::losses;
-use aegis_updates_testbed::simulation::invariants::losses::HealthReport;
+use aegis_updates_testbed::simulation::invariants::quorum_loss;
+use aegis_updates_testbed::simulation::invariants::quorum_loss::HealthReport;
 
 use super::{evidence, grant, record, run_check, world};
 
@@ -33,7 +33,7 @@ fn catches_wrong_decisions_during_quorum_loss() {
         lost: Vec::new(),
     });
     let check = |state: &State, words: [HealthReport; 3], decision: Option<&Command>| {
-        losses::check_decision(state, &words, decision)
+        quorum_loss::check_decision(state, &words, decision)
     };
     let gone = [SERVES, lost(6_900, 6_001), lost(6_900, 6_001)];
     assert_eq!(check(&state, gone, Some(&lose_quorum)), Ok(()));
@@ -88,7 +88,7 @@ fn catches_ignored_quorum_loss_and_missing_rollback() {
         quorum_lost,
     };
     let check = |command, after: &State, facts: &[_]| {
-        run_check(losses::check, command, state, after, facts)
+        run_check(quorum_loss::check, command, state, after, facts)
     };
     let facts = [fact];
     let later = Some(u64::MAX);

@@ -2,15 +2,15 @@
 //! fact that violates an invariant, and asserts that the check rejects it. A check that cannot fail
 //! would prove nothing.
 
-mod agreed;
+mod approvals_and_fences;
 mod losses;
-mod ordered;
+mod operator_controls;
 mod permits;
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
-use aegis_updates_core::decision::waiting::gates;
+use aegis_updates_core::decision::wait_reasons::gates;
 use aegis_updates_core::fleet::intent::{Evidence, Goal, GrantInfo, Intent, PermitKind};
 use aegis_updates_core::fleet::node::Slot;
 use aegis_updates_core::fleet::observation::Database;
@@ -23,14 +23,16 @@ use aegis_updates_core::plans::progress;
 use aegis_updates_core::plans::spec::Binary;
 use aegis_updates_core::state_machine::commands::{Command, Grant, Purpose, Tick};
 use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_testbed::rules::ended::check_plan_outcome;
-use aegis_updates_testbed::rules::i02;
-use aegis_updates_testbed::simulation::invariants::{facts, i10, i11, i22, voters};
+use aegis_updates_testbed::rules::max_unavailable;
+use aegis_updates_testbed::rules::plan_outcome::check_plan_outcome;
+use aegis_updates_testbed::simulation::config::fixed_config;
+use aegis_updates_testbed::simulation::invariants::{
+    convergence, final_status, journal_rules, outage_tolerance, voter_majority,
+};
 use aegis_updates_testbed::simulation::oracle::{Step, Times};
 use aegis_updates_testbed::simulation::random::Random;
-use aegis_updates_testbed::simulation::setting::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
-use aegis_updates_testbed::simulation::world::truth::GroundTruth;
+use aegis_updates_testbed::simulation::world::ground_truth::GroundTruth;
 
 /// Member 1, which leads when the cluster has just formed.
 const LEADER: Principal = Principal::Member {
@@ -157,7 +159,7 @@ fn violation_of_command(
 ) -> Option<&'static str> {
     let mut broken = None;
     let check = |step: &Step<'_>| {
-        broken = facts::check(step).map(|(which, _)| which);
+        broken = journal_rules::check(step).map(|(which, _)| which);
         Ok(())
     };
     run_check(check, command, before, before, facts).unwrap();
@@ -235,7 +237,7 @@ fn i2_catches_two_nodes_taken_down() {
         truth.record_probe(id, true);
         truth.record_readiness(id, &world.members, world.now, true);
         assert_eq!(
-            i02::check_down_count(&truth.peak_down, 1).is_err(),
+            max_unavailable::check_down_count(&truth.peak_down, 1).is_err(),
             number == 2
         );
     }
@@ -266,8 +268,8 @@ fn i3_catches_unhealthy_peer_and_too_few_voters() {
         violation_of_grant(&skipped, 2, evidence([true, true, false], 0), 1),
         None
     );
-    assert_eq!(voters::check(2, 3), Ok(()));
-    assert!(voters::check(1, 3).is_err());
+    assert_eq!(voter_majority::check(2, 3), Ok(()));
+    assert!(voter_majority::check(1, 3).is_err());
 }
 
 #[test]
@@ -344,11 +346,11 @@ fn i10_catches_inaccurate_final_status() {
     state.nodes.get_mut(&name(2)).unwrap().database = runs("0.0.1");
     assert!(check(&state).is_err());
     let check_node = |installed, says: &str| {
-        let runs = i10::HostBinary {
+        let runs = final_status::HostBinary {
             installed,
             reported_version: Some(says.to_owned()),
         };
-        i10::check_node(
+        final_status::check_node(
             state.plan(PlanId(1)).unwrap(),
             "n1",
             &runs,
@@ -367,7 +369,7 @@ fn i10_catches_inaccurate_final_status() {
 fn i11_catches_endless_plan_and_node_left_drained() {
     let mut world = world();
     assert!(
-        i11::describe_unconverged(&world).is_some(),
+        convergence::describe_unconverged(&world).is_some(),
         "a cluster with an active plan has not converged"
     );
     let plan = world.oracle.state.plans.get_mut(&PlanId(1)).unwrap();
@@ -380,21 +382,21 @@ fn i11_catches_endless_plan_and_node_left_drained() {
         world
             .members
             .iter()
-            .find_map(|member| i11::describe_out_of_rotation(member, world.now)),
+            .find_map(|member| convergence::describe_out_of_rotation(member, world.now)),
         None
     );
     world.members[2].host.drained = true;
-    assert!(i11::describe_out_of_rotation(&world.members[2], world.now).is_some());
+    assert!(convergence::describe_out_of_rotation(&world.members[2], world.now).is_some());
     assert!(
-        i11::check_rollback_deadline("rollback_deadline passed; not rolled back: n1", true)
+        convergence::check_rollback_deadline("rollback_deadline passed; not rolled back: n1", true)
             .is_err()
     );
 }
 
 #[test]
 fn i22_catches_permit_without_quorum_and_false_loss() {
-    assert_eq!(i22::check_quorum_ack_age(1_000), Ok(()));
-    assert!(i22::check_quorum_ack_age(1_001).is_err());
+    assert_eq!(outage_tolerance::check_quorum_ack_age(1_000), Ok(()));
+    assert!(outage_tolerance::check_quorum_ack_age(1_001).is_err());
     let world = world();
     let state = &world.oracle.state;
     let lost = record(Fact::QuorumLost {
@@ -408,7 +410,7 @@ fn i22_catches_permit_without_quorum_and_false_loss() {
             wall_bound_ms: state.head.clock.wall_ms,
             ..Times::default()
         };
-        i22::check(&Step {
+        outage_tolerance::check(&Step {
             now_ms: 100_000,
             appended_ms: 100_000,
             actor: &LEADER,
@@ -424,9 +426,9 @@ fn i22_catches_permit_without_quorum_and_false_loss() {
     assert!(at(99_000).is_err());
     let mut fast = state.clone();
     fast.head.clock.run_ms = u64::MAX;
-    assert!(run_check(i22::check, &command, state, &fast, &[]).is_err());
-    assert_eq!(i22::check_wall_time(5_000, 5_000), Ok(()));
-    assert!(i22::check_wall_time(5_001, 5_000).is_err());
+    assert!(run_check(outage_tolerance::check, &command, state, &fast, &[]).is_err());
+    assert_eq!(outage_tolerance::check_wall_time(5_000, 5_000), Ok(()));
+    assert!(outage_tolerance::check_wall_time(5_001, 5_000).is_err());
 }
 
 #[test]
@@ -454,7 +456,7 @@ fn i11_catches_unhealthy_rollback_waiting_for_slot() {
     let waits: Vec<_> = gates(PlanId(1), &name(2), &blocked).collect();
     let state = &world.oracle.state;
     assert_eq!(
-        i11::check_slot_waits(state, &view, &waits),
+        convergence::check_slot_waits(state, &view, &waits),
         Ok(()),
         "n2 is healthy"
     );
@@ -464,6 +466,6 @@ fn i11_catches_unhealthy_rollback_waiting_for_slot() {
     };
     let sample = std::sync::Arc::make_mut(sample);
     sample.healthy = false;
-    assert!(i11::check_slot_waits(state, &view, &waits).is_err());
-    assert_eq!(i11::check_slot_waits(state, &view, &[]), Ok(()));
+    assert!(convergence::check_slot_waits(state, &view, &waits).is_err());
+    assert_eq!(convergence::check_slot_waits(state, &view, &[]), Ok(()));
 }

@@ -15,8 +15,10 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_testbed::simulation::invariants::orders::CommandHistory;
-use aegis_updates_testbed::simulation::invariants::{i10, i21, members, permits};
+use aegis_updates_testbed::simulation::invariants::command_history::CommandHistory;
+use aegis_updates_testbed::simulation::invariants::{
+    final_status, grant_membership, permits, reversibility,
+};
 use aegis_updates_testbed::simulation::oracle::{Step, Times};
 use aegis_updates_testbed::simulation::world::World;
 
@@ -130,7 +132,7 @@ fn catches_grant_for_removed_or_leaving_member() {
     let state = &world.oracle.state;
     let of = |state: &State| {
         let command = grant(&world, 2, evidence([true; 3], 0));
-        run_check(members::check, &command, state, state, &[])
+        run_check(grant_membership::check, &command, state, state, &[])
     };
     assert_eq!(of(state), Ok(()));
     let mut removed = state.clone();
@@ -154,7 +156,7 @@ fn i10_catches_rollback_to_wrong_binary() {
         ..Times::default()
     };
     let check = |after: &State, fact: Fact| {
-        i10::check_state(&Step {
+        final_status::check_state(&Step {
             now_ms: 0,
             appended_ms: 0,
             actor: &LEADER,
@@ -221,7 +223,7 @@ fn i21_catches_downgrade_and_unavailable_rollback() {
             facts: &[],
             times: &Times::default(),
         };
-        i21::check(&step, &CommandHistory::default())
+        reversibility::check(&step, &CommandHistory::default())
     };
     let id = PlanId(1);
     let execute = Command::ExecutePlan(ExecutePlan {
@@ -253,10 +255,12 @@ fn i21_catches_downgrade_and_unavailable_rollback() {
     there.digest = Some(target.digest);
     assert!(check(&state, &back, &nothing).is_err());
     assert_eq!(
-        i21::check_rollback_target_saved(&BTreeSet::from([old]), old),
+        reversibility::check_rollback_target_saved(&BTreeSet::from([old]), old),
         Ok(())
     );
-    assert!(i21::check_rollback_target_saved(&BTreeSet::from([target.digest]), old).is_err());
+    assert!(
+        reversibility::check_rollback_target_saved(&BTreeSet::from([target.digest]), old).is_err()
+    );
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
-use aegis_updates_testbed::simulation::setting::{add_release, fixed_config};
+use aegis_updates_testbed::simulation::config::{add_release, fixed_config};
 use aegis_updates_testbed::simulation::world::host::Behaviour;
 
 use super::{assert_plan_ends, diagnostics, form_cluster};

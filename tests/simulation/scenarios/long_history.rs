@@ -5,8 +5,8 @@ use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::state_machine::commands::{Command, Tick};
-use aegis_updates_core::state_machine::image;
-use aegis_updates_testbed::simulation::setting::fixed_config;
+use aegis_updates_core::state_machine::persistence;
+use aegis_updates_testbed::simulation::config::fixed_config;
 
 use super::{apply_as_leader, form_cluster, run_until_step};
 
@@ -24,11 +24,11 @@ fn apply_does_not_scan_finished_plans() {
         old.id = PlanId(live.id.0 + number);
         state.plans.insert(old.clone());
     }
-    image::take_changed_rows(&mut state).expect("rows can be written");
+    persistence::take_changed_rows(&mut state).expect("rows can be written");
     let tick = Command::Tick(Tick { previous_ms: 1 });
     assert_eq!(apply_as_leader(&mut state, tick), Ok(()));
     let scanned: Vec<PlanId> = state.plans.open().map(|plan| plan.id).collect();
     assert_eq!(scanned, [live.id]);
-    let written = image::take_changed_rows(&mut state).expect("rows can be written");
+    let written = persistence::take_changed_rows(&mut state).expect("rows can be written");
     assert!(written.len() < 10, "{} rows written", written.len());
 }

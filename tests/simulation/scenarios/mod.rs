@@ -6,27 +6,27 @@
 //! applies commands to the clone directly. This file has the helpers for both styles.
 
 mod bad_release;
-mod change_of_leader;
 mod clocks;
-mod down_when_taken_back;
 mod downgrades;
-mod endless_notice;
-mod going_back;
+mod dropped_reports;
+mod failed_rollback;
 mod half_installed;
+mod isolated_rollback;
+mod leader_change;
 mod long_history;
-mod needs_operator;
+mod notice_overflow;
 mod outages;
-mod overtaken;
 mod plain_roll;
-mod rebooted;
-mod recovered;
-mod released;
-mod retried;
+mod reboot_after_swap;
+mod recovered_nodes;
+mod release_slot;
+mod retried_nodes;
+mod rollback_progress;
+mod rollback_while_down;
 mod screens;
-mod sick_after_the_end;
-mod skipped;
+mod skipped_nodes;
 mod stale_evidence;
-mod strayed;
+mod unhealthy_after_completion;
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
@@ -39,8 +39,8 @@ use aegis_updates_core::state_machine::commands::{Command, Grant, Purpose};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::{Position, Submission};
-use aegis_updates_testbed::simulation::invariants::i11;
-use aegis_updates_testbed::simulation::setting::{WorldConfig, fixed_config};
+use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
+use aegis_updates_testbed::simulation::invariants::convergence;
 use aegis_updates_testbed::simulation::world::World;
 
 /// Enough simulated time for any plan in these scenarios to end, even if it runs into its
@@ -172,7 +172,7 @@ fn diagnostics(world: &World) -> String {
     format!(
         "{}\n{}\n{:?}",
         world.trace.tail().join("\n"),
-        i11::waits(world),
+        convergence::waits(world),
         world.oracle.violation()
     )
 }

@@ -7,7 +7,7 @@ use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::state_machine::commands::{ClearDrift, Command, OpenTerm, Tick};
 use aegis_updates_core::state_machine::state::Term;
-use aegis_updates_testbed::simulation::setting::fixed_config;
+use aegis_updates_testbed::simulation::config::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 
 use super::{

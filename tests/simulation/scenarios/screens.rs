@@ -24,7 +24,7 @@ use aegis_updates_core::plans::spec::Spec;
 use aegis_updates_core::plans::strategy::{OnNodeFailure, OnUnreachable, Strategy};
 use aegis_updates_server::control::member_service::preview::predict;
 use aegis_updates_server::http::error::Problem;
-use aegis_updates_testbed::simulation::setting::{WorldConfig, add_release, fixed_config};
+use aegis_updates_testbed::simulation::config::{WorldConfig, add_release, fixed_config};
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::world::host::Behaviour;
 

@@ -14,7 +14,7 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::Submission;
-use aegis_updates_testbed::simulation::setting::fixed_config;
+use aegis_updates_testbed::simulation::config::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 
 use super::record::committed;

@@ -17,7 +17,7 @@ use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::apply::{apply, apply_first_of_term, apply_membership};
 use aegis_updates_core::state_machine::commands::PausePlan;
-use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::{Position, Submission};
 use flate2::read::GzDecoder;
@@ -85,7 +85,7 @@ impl Checkpoint {
     fn of(state: &State) -> Self {
         Self {
             journal_chain: state.head.journal.chain,
-            state_digest: image::digest(state).expect("failed to encode the state"),
+            state_digest: persistence::digest(state).expect("failed to encode the state"),
         }
     }
 }

@@ -14,7 +14,8 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::error::Error;
-use super::wire::{self, Connection};
+use crate::http_client;
+use crate::http_client::Connection;
 
 const PREFIX: &str = "/api/v1/updates";
 /// The timeout of one request. It exceeds the time after which a member reports a write as "outcome
@@ -93,8 +94,8 @@ impl Api {
         path: &str,
         body: Option<&Value>,
         key: Option<&str>,
-    ) -> Result<ApiResponse, wire::Error> {
-        let request_error = |why: String| wire::Error::Exchange {
+    ) -> Result<ApiResponse, http_client::Error> {
+        let request_error = |why: String| http_client::Error::Exchange {
             to: member.to_owned(),
             why,
         };

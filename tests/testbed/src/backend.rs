@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 
-use super::wire::{self, Connection};
+use crate::http_client;
+use crate::http_client::Connection;
 
 /// Longer than a busy daemon takes to respond, but short compared with a production drain grace
 /// period.
@@ -112,11 +113,12 @@ impl Backend {
     /// Probes the daemon's `/ready`, and falls back to the database's `/health` if the daemon is
     /// unavailable.
     pub async fn probe(&self) -> ProbeResult {
-        match wire::get(&self.address.probe, "/ready", PROBE_TIMEOUT).await {
+        match http_client::get(&self.address.probe, "/ready", PROBE_TIMEOUT).await {
             Ok((StatusCode::OK, _)) => ProbeResult::Reported(Readiness::Ready),
             Ok((StatusCode::SERVICE_UNAVAILABLE, _)) => ProbeResult::Reported(Readiness::NotReady),
             Ok(_) | Err(_) => {
-                let health = wire::get(&self.address.database, "/health", PROBE_TIMEOUT).await;
+                let health =
+                    http_client::get(&self.address.database, "/health", PROBE_TIMEOUT).await;
                 ProbeResult::DaemonUnavailable {
                     database_healthy: matches!(health, Ok((StatusCode::OK, _))),
                 }

@@ -21,7 +21,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use super::backend::{Address, Backend};
 use super::clock::Clock;
-use super::wire::Connection;
+use crate::http_client::Connection;
 
 /// The response header that names the backend. Keys are stored per node, so the load generator must
 /// know which node accepted a write.
@@ -226,7 +226,7 @@ impl Shared {
             };
             let response = connection.send(forwarded, RESPONSE_TIMEOUT).await?;
             backend.release(connection);
-            Ok::<_, super::wire::Error>(response)
+            Ok::<_, crate::http_client::Error>(response)
         }
         .await;
         let mut response = match result {

@@ -6,21 +6,22 @@ use std::path::{Path, PathBuf};
 use aegis_updates_cli::Exit;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::act::ScenarioResult;
-use super::acts::{self, FinishedScenario};
 use super::arguments::{Options, ScenarioName};
 use super::clock::Clock;
 use super::cluster::{Cluster, Tools};
 use super::error::Error;
-use super::live::print_line;
 use super::releases::Recipe;
-use super::scene::{CONNECTIONS, RATE_PER_S};
+use super::report;
 use super::timings::Timings;
-use super::{check, report};
+use crate::console::print_line;
+use crate::scenario_result::ScenarioResult;
+use crate::scenario_run::{CONNECTIONS, RATE_PER_S};
+use crate::scenarios::FinishedScenario;
+use crate::{check_trace, scenarios};
 
 pub async fn run(options: Options) -> Exit {
     if let Some(path) = &options.check {
-        return check::run(path);
+        return check_trace::run(path);
     }
     let result = tokio::select! {
         result = run_demo(&options) => result,
@@ -66,19 +67,19 @@ async fn run_scenarios(
 ) -> Result<Vec<ScenarioResult>, Error> {
     let first = Recipe::healthy("1.1.0");
     let finished = match options.act {
-        Some(ScenarioName::A) => vec![acts::roll(cluster, &first).await?],
-        Some(ScenarioName::B) => vec![acts::fail_on_second_node(cluster).await?],
-        Some(ScenarioName::C) => vec![acts::kill_leader(cluster).await?],
+        Some(ScenarioName::A) => vec![scenarios::roll(cluster, &first).await?],
+        Some(ScenarioName::B) => vec![scenarios::fail_on_second_node(cluster).await?],
+        Some(ScenarioName::C) => vec![scenarios::kill_leader(cluster).await?],
         Some(ScenarioName::D) => {
-            let rolled = acts::roll(cluster, &first).await?;
-            let rolled_back = acts::roll_back(cluster, &rolled).await?;
+            let rolled = scenarios::roll(cluster, &first).await?;
+            let rolled_back = scenarios::roll_back(cluster, &rolled).await?;
             vec![rolled, rolled_back]
         }
         None => {
-            let mut finished = vec![acts::roll(cluster, &first).await?];
-            finished.push(acts::fail_on_second_node(cluster).await?);
-            let rolled = acts::kill_leader(cluster).await?;
-            let rolled_back = acts::roll_back(cluster, &rolled).await?;
+            let mut finished = vec![scenarios::roll(cluster, &first).await?];
+            finished.push(scenarios::fail_on_second_node(cluster).await?);
+            let rolled = scenarios::kill_leader(cluster).await?;
+            let rolled_back = scenarios::roll_back(cluster, &rolled).await?;
             finished.extend([rolled, rolled_back]);
             finished
         }

@@ -20,8 +20,8 @@ use super::balancer::{BACKEND_HEADER, Event, EventKind};
 use super::clock::Clock;
 use super::cluster::Cluster;
 use super::error::Error;
-use super::front::LoadBalancer;
 use super::ports::Port;
+use crate::load_balancer::LoadBalancer;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 

@@ -13,7 +13,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::api::{self, Api};
 use super::error::Error;
-use super::passes::StepFact;
+use crate::node_updates::StepFact;
 
 /// The number of records to request at a time.
 const PAGE_SIZE: usize = 500;

@@ -24,27 +24,27 @@
 )]
 
 pub mod clock;
+pub mod http_client;
 pub mod in_process;
 pub mod simulation;
 pub mod stage;
 pub mod support;
-pub mod wire;
 
 pub mod backend;
 pub mod balancer;
-pub mod front;
+pub mod load_balancer;
 
 pub mod load;
 pub mod read_back;
 
+pub mod observations;
 pub mod process;
-pub mod record;
 
 pub mod observer;
 
-pub mod passes;
+pub mod node_updates;
 
-pub mod act;
+pub mod scenario_result;
 pub mod verdict;
 
 pub mod report;
@@ -59,30 +59,30 @@ pub mod timings;
 
 pub mod api;
 pub mod journal;
-pub mod orders;
+pub mod plan_requests;
 
-pub mod tape;
+pub mod trace;
 
-pub mod install;
+pub mod install_watcher;
 pub mod rules;
 pub mod sampler;
-pub mod tape_file;
-pub mod tape_of;
-pub mod tape_questions;
+pub mod trace_builder;
+pub mod trace_file;
+pub mod trace_queries;
 
-pub mod check;
+pub mod check_trace;
 
 pub mod cluster;
 
-pub mod rest;
+pub mod final_state;
 pub mod secrets;
 
 pub mod haproxy;
 
-pub mod live;
+pub mod console;
 
-pub mod acts;
-pub mod scene;
+pub mod scenario_run;
+pub mod scenarios;
 
 pub mod arguments;
 pub mod driver;

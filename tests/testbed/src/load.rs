@@ -21,7 +21,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::balancer::BACKEND_HEADER;
 use super::clock::Clock;
-use super::wire::{self, Connection};
+use crate::http_client;
+use crate::http_client::Connection;
 
 /// Longer than the balancer's timeouts, so that the balancer's error response reaches the client.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -295,7 +296,7 @@ impl Client {
         method: &str,
         path: &str,
         body: String,
-    ) -> Result<Response<Bytes>, wire::Error> {
+    ) -> Result<Response<Bytes>, http_client::Error> {
         let to = self.config.balancer.to_string();
         let request = Request::builder()
             .method(method)
@@ -303,7 +304,7 @@ impl Client {
             .header("host", &to)
             .header("content-type", "application/json")
             .body(Full::new(Bytes::from(body)))
-            .map_err(|error| wire::Error::Exchange {
+            .map_err(|error| http_client::Error::Exchange {
                 to: to.clone(),
                 why: error.to_string(),
             })?;

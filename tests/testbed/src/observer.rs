@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 
 use super::clock::Clock;
 use super::process::{self, ProcessInstance, Scanner};
-use super::record::{Health, HealthChange, Observations, Process};
-use super::wire;
+use crate::http_client;
+use crate::observations::{Health, HealthChange, Observations, Process};
 
 /// How often known processes are checked. Each check is one small read, and the interval bounds how
 /// late an exit is noticed.
@@ -213,7 +213,7 @@ async fn poll_health(
     let mut last = None;
     loop {
         let started = Instant::now();
-        let health = match wire::get(&address, "/health", HEALTH_TIMEOUT).await {
+        let health = match http_client::get(&address, "/health", HEALTH_TIMEOUT).await {
             Ok((status, body)) => parse_health(status, &body),
             Err(_) => Health::Unreachable,
         };

@@ -10,7 +10,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::load::{Acknowledged, REQUEST_TIMEOUT, value_of};
-use super::wire::{self, Connection};
+use crate::http_client;
+use crate::http_client::Connection;
 
 /// How long to wait for a database to accept connections. A crashed one is restarted within a
 /// second or two.
@@ -91,11 +92,11 @@ async fn read_one(
     address: &str,
     connection: &mut Option<Connection>,
     key: &str,
-) -> Result<Option<String>, wire::Error> {
+) -> Result<Option<String>, http_client::Error> {
     let request = Request::get(format!("/api/v1/kv/keys/{key}"))
         .header("host", address)
         .body(Full::default())
-        .map_err(|error| wire::Error::Exchange {
+        .map_err(|error| http_client::Error::Exchange {
             to: address.to_owned(),
             why: error.to_string(),
         })?;

@@ -2,11 +2,11 @@
 
 use std::fmt::Write;
 
-use super::act::ScenarioResult;
 use super::balancer::EventKind;
 use super::load::Outcome;
-use super::passes::{NodeUpdate, node_updates, overhead, staging_ms};
 use super::verdict::{check_all, short_digest};
+use crate::node_updates::{NodeUpdate, node_updates, overhead, staging_ms};
+use crate::scenario_result::ScenarioResult;
 
 /// The steps that get a column, in execution order.
 const STEPS: [&str; 8] = [

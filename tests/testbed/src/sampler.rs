@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::api::{self, Api};
 use super::clock::Clock;
-use super::tape::TraceEvent;
+use crate::trace::TraceEvent;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Longer than a normal response takes, and shorter than any outage that matters.

@@ -12,9 +12,9 @@ use serde_json::json;
 use super::api::Api;
 use super::cluster::Cluster;
 use super::error::Error;
-use super::rules::i23::UNAUTHORIZED_PREFIX;
-use super::tape::TraceEvent;
-use super::wire;
+use crate::http_client;
+use crate::rules::access_control::UNAUTHORIZED_PREFIX;
+use crate::trace::TraceEvent;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Database binaries and data are not searched. They are large, and the daemon does not produce
@@ -74,7 +74,7 @@ impl Secrets {
         lines.push(self.scan("the journal", records.as_bytes()));
         for host in &cluster.hosts {
             let metrics =
-                wire::get(&host.ports.probes.address(), "/metrics", REQUEST_TIMEOUT).await;
+                http_client::get(&host.ports.probes.address(), "/metrics", REQUEST_TIMEOUT).await;
             let metrics = metrics.ok().filter(|(status, _)| status.is_success());
             let (_, metrics) = metrics.unwrap_or_default();
             lines.push(self.scan(&format!("the metrics of {}", host.name), &metrics));

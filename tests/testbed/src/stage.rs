@@ -8,7 +8,7 @@ use std::time::Duration;
 use aegis_updates_api::scopes::{Scope, Scopes};
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::state_machine::standing::{Residency, Transition};
+use aegis_updates_core::state_machine::scope_status::{Residency, Transition};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep};
 
@@ -18,7 +18,7 @@ use crate::cluster::{Cluster, Tools};
 use crate::journal::{Journal, Record};
 use crate::observer::Observer;
 use crate::releases::Recipe;
-use crate::scene;
+use crate::scenario_run;
 use crate::support::release::reference_node;
 use crate::support::wait::wait_for;
 use crate::timings::Timings;
@@ -82,7 +82,7 @@ pub async fn observe(cluster: &Cluster) -> Observer {
 }
 
 pub async fn wait_all_healthy(cluster: &Cluster, observer: &Observer) {
-    let healthy = scene::wait_all_healthy(cluster, observer).await;
+    let healthy = scenario_run::wait_all_healthy(cluster, observer).await;
     healthy.unwrap_or_else(|why| panic!("{why}"));
 }
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use super::act::{ExpectedDatabase, FailurePolicy, ScenarioResult, UpdateOrder};
 use super::load::Outcome;
-use super::passes::{NodeUpdate, node_updates};
-use super::record::Health;
+use crate::node_updates::{NodeUpdate, node_updates};
+use crate::observations::Health;
+use crate::scenario_result::{ExpectedDatabase, FailurePolicy, ScenarioResult, UpdateOrder};
 
 /// The outcome of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,14 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::act::{Expected, ExpectedDatabase, FailurePolicy, ScenarioResult, UpdateOrder};
 use super::load::{Acknowledged, Log, Outcome, RequestKind, RequestRecord};
-use super::passes::StepFact;
 use super::process::ProcessInstance;
 use super::read_back::ReadBack;
-use super::record::{Health, HealthChange, Observations, Process};
 use super::report::{all_passed, render};
 use super::verdict::check_all;
+use crate::node_updates::StepFact;
+use crate::observations::{Health, HealthChange, Observations, Process};
+use crate::scenario_result::{
+    Expected, ExpectedDatabase, FailurePolicy, ScenarioResult, UpdateOrder,
+};
 
 const OLD: &str = "aaaaaaaaaaaaaaaaaaaaaaaa";
 const NEW: &str = "bbbbbbbbbbbbbbbbbbbbbbbb";

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::step::{Failure, capture_stdout, error_at, succeeds};
+use crate::shell::{Failure, capture_stdout, error_at, succeeds};
 
 const MEMBERS: usize = 3;
 /// `USER_HZ`, the unit of CPU time in `/proc/PID/stat`.

@@ -4,16 +4,16 @@
 //! All figures come from one run on one machine. Absolute times depend on the machine, so each row
 //! is judged by its ratio. The prefixes `P0` to `P7` group and sort the rows.
 
+mod benchmarks;
 mod etcd;
-mod ours;
 
 use std::time::Duration;
 
 use etcd::Etcd;
-use ours::{Benchmarks, time_demo};
 
+use self::benchmarks::{Benchmarks, time_demo};
 use crate::setup;
-use crate::step::{Failure, log};
+use crate::shell::{Failure, log};
 
 /// Number of leader kills measured, for each of etcd and aegis-updates.
 const KILLS: usize = 20;

@@ -9,18 +9,18 @@
 //! cached library if `ROCKSDB_LIB_DIR` and `ROCKSDB_STATIC` are set. Without them, `cargo build`
 //! compiles the bundled source as usual.
 
-mod kept;
+mod cache;
 mod units;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-pub use kept::cache_home;
 use units::Compiler;
 
-use crate::source::Crate;
-use crate::step::{Failure, capture_stdout, error_at, log};
+pub use self::cache::cache_home;
+use crate::cargo_metadata::Crate;
+use crate::shell::{Failure, capture_stdout, error_at, log};
 
 /// The cached RocksDB library for one crate version and compiler. It may not be built yet.
 pub struct Library {
@@ -31,7 +31,7 @@ pub struct Library {
 
 impl Library {
     pub fn new(source: Crate) -> Result<Self, Failure> {
-        let home = kept::cache_home()?.join("aegis-updates").join("rocksdb");
+        let home = cache::cache_home()?.join("aegis-updates").join("rocksdb");
         let compiler = Compiler::detect()?;
         Ok(Self {
             source,
@@ -49,12 +49,12 @@ impl Library {
     /// Builds the library unless an intact copy is cached.
     pub fn ensure_built(&self) -> Result<(), Failure> {
         let directory = self.directory();
-        if kept::is_intact(&directory) {
+        if cache::is_intact(&directory) {
             return Ok(());
         }
         fs::create_dir_all(&self.home).map_err(error_at(self.home.display()))?;
-        let _lock = kept::lock(&self.home.join("lock"))?;
-        if kept::is_intact(&directory) {
+        let _lock = cache::lock(&self.home.join("lock"))?;
+        if cache::is_intact(&directory) {
             Ok(())
         } else {
             build(&self.source, &self.compiler, &directory)
@@ -63,7 +63,7 @@ impl Library {
 }
 
 fn cache_key(crate_version: &str, compiler: &Compiler) -> String {
-    let recipe = kept::checksum(units::recipe(compiler).as_bytes());
+    let recipe = cache::checksum(units::recipe(compiler).as_bytes());
     format!("{crate_version}-c++{}-{recipe:016x}", compiler.version)
 }
 
@@ -96,7 +96,7 @@ fn build(source: &Crate, compiler: &Compiler, directory: &Path) -> Result<(), Fa
         source.version,
         units::recipe(compiler)
     );
-    kept::write_manifest(&staging_dir, &description)?;
+    cache::write_manifest(&staging_dir, &description)?;
     for unit in &units {
         fs::remove_file(unit).map_err(error_at(unit.display()))?;
         fs::remove_file(unit.with_extension("o")).map_err(error_at(unit.display()))?;

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use crate::source::Crate;
-use crate::step::{Failure, capture_stdout, error_at, format_command, log};
+use crate::cargo_metadata::Crate;
+use crate::shell::{Failure, capture_stdout, error_at, format_command, log};
 
 /// With six units, each compiler process needs about 2.1 GB. Fewer, larger units would need more.
 const UNITS: usize = 6;

@@ -4,7 +4,7 @@
 //! unreachable. Every write carries an idempotency key, which makes retries safe. The client never
 //! prints anything.
 
-mod refused;
+mod error_response;
 mod request;
 
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use aegis_updates_http_client as outgoing;
+use aegis_updates_http_client as http_client;
 use aegis_updates_http_client::{TlsTrust, TrustedCertificates};
 use clap::ValueEnum as _;
 use reqwest::{Method, Response};
@@ -21,8 +21,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 use tokio_util::io::ReaderStream;
 
-pub use self::refused::ErrorResponse;
-use self::refused::read_error_response;
+pub use self::error_response::ErrorResponse;
+use self::error_response::read_error_response;
 use self::request::Request;
 use crate::journal::JournalCursor;
 use crate::member::Consistency;
@@ -466,7 +466,7 @@ fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error
         Endpoint::ControlSocket(path) => (
             path.display().to_string(),
             "http://localhost".to_owned(),
-            outgoing::builder(TlsTrust::NoCertificates).unix_socket(path.as_path()),
+            http_client::builder(TlsTrust::NoCertificates).unix_socket(path.as_path()),
         ),
         Endpoint::Url(url) => {
             let url = url.trim_end_matches('/').to_owned();
@@ -477,7 +477,7 @@ fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error
                 None if url.starts_with("https:") => TlsTrust::System,
                 None => TlsTrust::NoCertificates,
             };
-            (url.clone(), url, outgoing::builder(trust))
+            (url.clone(), url, http_client::builder(trust))
         }
     };
     let http = builder.connect_timeout(CONNECT_TIMEOUT).build();

@@ -17,7 +17,8 @@ use aegis_updates_core::base::version::Supported;
 use aegis_updates_core::state_machine::commands as machine;
 use clap::{Args, Subcommand};
 
-use super::archive::{self, ArchiveVerb};
+use super::backup;
+use super::backup::ArchiveVerb;
 use super::can_stop::can_stop;
 use super::hold::{self, HoldVerb};
 use crate::args::DEFAULT_CONFIG;
@@ -262,7 +263,7 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
         }
         ClusterVerb::Set(settings) => set(session, settings).await?,
         ClusterVerb::Hold(verb) => hold::run(session, verb).await?,
-        ClusterVerb::Archive(verb) => archive::run(session, verb).await?,
+        ClusterVerb::Archive(verb) => backup::run(session, verb).await?,
         ClusterVerb::CanStop { node, wait } => return can_stop(session, &node, wait).await,
         ClusterVerb::RotateCa {
             ca_certificate,

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use aegis_updates_api::EmptyBody;
-use aegis_updates_api::again::strategy_json;
 use aegis_updates_api::client::Error;
+use aegis_updates_api::derive_request::strategy_json;
 use aegis_updates_api::nodes::{NodeResponse, Undrain};
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{CreatePlan, PlanWriteResponse, Preview};

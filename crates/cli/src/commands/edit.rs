@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_api::again::strategy_json;
+use aegis_updates_api::derive_request::strategy_json;
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::{
     Edit, EditPlan, PlanRef, PlanResponse, PlanWriteResponse, Revisions,

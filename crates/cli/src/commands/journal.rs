@@ -8,7 +8,7 @@ use aegis_updates_api as api;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::journal::{Journal, JournalCursor, PruneJournal, Record};
 use aegis_updates_api::snapshots::{Snapshot, Snapshots};
-use aegis_updates_api::when::{Moment, wall_ms};
+use aegis_updates_api::timestamp::{Moment, wall_ms};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
@@ -17,7 +17,7 @@ use clap::{Args, Subcommand};
 use tokio::time::sleep;
 use url::form_urlencoded;
 
-use super::exported::{ExportedSnapshot, verify_export};
+use super::journal_export::{ExportedSnapshot, verify_export};
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
@@ -130,7 +130,9 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
         JournalVerb::Follow { about } => follow(session, &about).await,
         JournalVerb::Export => export(session).await,
         JournalVerb::Verify { file: Some(file) } => verify(&file),
-        JournalVerb::Verify { file: None } => super::exported::verify_on_member(session).await,
+        JournalVerb::Verify { file: None } => {
+            super::journal_export::verify_on_member(session).await
+        }
         JournalVerb::Prune { file, keep } => prune(session, &file, keep).await,
     }
 }

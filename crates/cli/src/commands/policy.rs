@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use aegis_updates_api as api;
 use aegis_updates_api::policies::{ActivationPolicy, Evaluate, PolicyResponse};
 use aegis_updates_api::releases::{Activation, ActivationDecision, Releases};
-use aegis_updates_core::journal::words::describe_schedule;
+use aegis_updates_core::journal::messages::describe_schedule;
 use clap::Subcommand;
 
 use super::status::wrapped;

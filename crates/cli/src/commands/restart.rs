@@ -1,7 +1,7 @@
 //! The `restart` command: a rolling restart of the databases on their current release, for example
 //! to apply changed settings.
 
-use aegis_updates_api::again::strategy_json;
+use aegis_updates_api::derive_request::strategy_json;
 use aegis_updates_api::plans::{CreatePlan, Preview};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::format_names;
@@ -9,8 +9,8 @@ use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
 
 use super::roll::{blocking_reasons, describe_pace, run_plan, with_warnings};
-use crate::options::chosen::NodeSelector;
 use crate::options::data_policy::DataArgs;
+use crate::options::node_selector::NodeSelector;
 use crate::options::strategy::StrategyArgs;
 use crate::{CommandResult, Session};
 

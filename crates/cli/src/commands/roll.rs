@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use aegis_updates_api::EmptyBody;
-use aegis_updates_api::again::strategy_json;
 use aegis_updates_api::client::Error;
+use aegis_updates_api::derive_request::strategy_json;
 use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::{
@@ -26,11 +26,11 @@ use clap::{Args, Subcommand};
 use super::restart::{RestartArgs, restart};
 use super::rollback::{self, RollbackArgs};
 use super::status::{WIDTH, wrapped};
-use super::{approval, plan, sent, watch};
+use super::{approval, plan, upload, watch};
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
-use crate::options::chosen::NodeSelector;
 use crate::options::data_policy::DataArgs;
+use crate::options::node_selector::NodeSelector;
 use crate::options::strategy::ReleaseStrategyArgs;
 use crate::output::confirm;
 use crate::output::term::note;
@@ -120,7 +120,7 @@ impl Release {
     pub(crate) async fn into_request(self, session: &Session) -> Result<CreatePlan, Failure> {
         let (url, sha256, archive_sha256) = match self.file {
             Some(file) => {
-                let sent = sent::upload_file(session, file, &self.version).await?;
+                let sent = upload::upload_file(session, file, &self.version).await?;
                 (
                     Some(sent.url),
                     Some(sent.binary_sha256),

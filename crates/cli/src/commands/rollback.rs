@@ -11,7 +11,7 @@ use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::decision::waiting::{Wait, WaitKind};
+use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 

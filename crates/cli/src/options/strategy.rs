@@ -5,8 +5,8 @@
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::plans::at_once::AtOnce;
 use aegis_updates_core::plans::deadlines::InFlight;
+use aegis_updates_core::plans::max_unavailable::AtOnce;
 use aegis_updates_core::plans::strategy::{
     OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Order, Strategy,
 };
@@ -163,7 +163,7 @@ pub fn default_of(field: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_api::again::{inherit_strategy, strategy_json};
+    use aegis_updates_api::derive_request::{inherit_strategy, strategy_json};
     use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
     use clap::Parser;
     use serde_json::json;

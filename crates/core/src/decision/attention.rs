@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::decide::decide;
 use super::rollout::{is_reachable, unreachable_wait};
 use super::wait::ROLL_FORWARD_COMMAND;
-use super::waiting::{self, Help, Wait, WaitKind};
-use super::{authority, one_version, unattended};
+use super::wait_reasons::{Help, Wait, WaitKind};
+use super::{automatic, ca_rotation, mixed_versions, wait_reasons};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::limits::HEALTH_AGE_MAX;
-use crate::base::numbers::majority;
+use crate::base::quorum_math::majority;
 use crate::base::text::format_names;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host, Sample};
@@ -28,11 +28,11 @@ use crate::snapshots;
 use crate::state_machine::commands::plan::restore_backups;
 use crate::state_machine::commands::plan::restore_backups::failed_restore;
 use crate::state_machine::commands::plan::roll_back_plan::newest_update;
-use crate::state_machine::commands::release::{leave_revoked, roll_newest};
+use crate::state_machine::commands::release::{roll_back_revoked, roll_newest};
+use crate::state_machine::plan_start::check_no_conflict;
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::starting::check_no_conflict;
 use crate::state_machine::state::State;
-use crate::state_machine::{approvals, held, no_return, preconditions};
+use crate::state_machine::{approvals, hold_gates, no_return, preconditions};
 
 /// Returns everything that the cluster is waiting for or that needs an operator, most urgent first.
 pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
@@ -52,7 +52,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     let nodes = state.nodes.values();
     let nodes = nodes.filter(|node| !reported.contains(node.name.as_str()));
     waits.extend(nodes.filter_map(|node| node_wait(state, view, node)));
-    waits.extend(authority::wait(state, view));
+    waits.extend(ca_rotation::wait(state, view));
     waits.extend(state.snapshots.open().filter_map(backup_wait));
     waits.extend(diverged_state_waits(state));
     waits.extend(revoked_release_waits(state, view));
@@ -66,12 +66,12 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
             .head
             .replacements
             .iter()
-            .map(waiting::admin_replacement),
+            .map(wait_reasons::admin_replacement),
     );
     waits.extend(
-        held::hold(state)
+        hold_gates::hold(state)
             .err()
-            .map(|held| waiting::held(&held.detail)),
+            .map(|held| wait_reasons::held(&held.detail)),
     );
     waits.extend(two_node_wait(state));
     apply_no_return(state, &mut waits);
@@ -95,7 +95,7 @@ fn apply_no_return(state: &State, waits: &mut Vec<Wait>) {
                     .retain(|help| !rollback_commands.contains(&help.command));
             }
         }
-        waits.push(waiting::no_return(plan));
+        waits.push(wait_reasons::no_return(plan));
     }
 }
 
@@ -227,13 +227,13 @@ pub fn pending_plan_wait(state: &State, plan: &Plan) -> Wait {
             by,
             missing,
             ..
-        }) => waiting::not_approved(plan.id, needed, &by, &missing),
+        }) => wait_reasons::not_approved(plan.id, needed, &by, &missing),
         _ => {
             let all = || state.nodes.keys().cloned().collect();
             let names = plan.requested_nodes.clone().unwrap_or_else(all);
             match check_no_conflict(state, plan.kind, &plan.strategy, &names) {
-                Err(Refusal::PlanLive { plan: live }) => waiting::behind(plan.id, live),
-                _ => waiting::not_executed(plan.id),
+                Err(Refusal::PlanLive { plan: live }) => wait_reasons::behind(plan.id, live),
+                _ => wait_reasons::not_executed(plan.id),
             }
         }
     }
@@ -246,25 +246,26 @@ fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     let Some(sample) = host.fresh_sample() else {
         // A newly elected leader has no samples yet, so allow time for them to arrive.
         let silent = host.unreachable_for > HEALTH_AGE_MAX;
-        return silent
-            .then(|| waiting::daemon_unreachable(name, host.probed).since(host.unreachable_for.0));
+        return silent.then(|| {
+            wait_reasons::daemon_unreachable(name, host.probed).since(host.unreachable_for.0)
+        });
     };
     if !sample.healthy {
         return Some(down(state, view, node, host, sample));
     }
     if let Some(what) = &node.drifted {
-        return Some(waiting::drifted(name, what));
+        return Some(wait_reasons::drifted(name, what));
     }
     if let Some(what) = &sample.remarks.trouble {
-        return Some(waiting::host_trouble(name, what));
+        return Some(wait_reasons::host_trouble(name, what));
     }
     let is_out_of_rotation = sample.drained || !sample.ready;
-    is_out_of_rotation.then(|| waiting::out_of_rotation(name))
+    is_out_of_rotation.then(|| wait_reasons::out_of_rotation(name))
 }
 
 fn down(state: &State, view: &ClusterView, node: &Node, host: &Host, sample: &Sample) -> Wait {
     let why = sample.remarks.unwell.as_deref().unwrap_or("no response");
-    let mut wait = waiting::database_down(&node.name, why);
+    let mut wait = wait_reasons::database_down(&node.name, why);
     wait.for_ms = host.unhealthy_for.map(|unhealthy_for| unhealthy_for.0);
     let is_installed = |release: &Release| node.database.installed == Some(release.sha256);
     if no_return::passed(state).any(is_installed) && state.live_plan().is_none() {
@@ -277,7 +278,7 @@ fn down(state: &State, view: &ClusterView, node: &Node, host: &Host, sample: &Sa
         }],
         Some(_) => Vec::new(),
         None if sample.remarks.trouble.is_some() => Vec::new(),
-        None => one_version::suggest(state, &running_digests(state, view), Some(&node.name)),
+        None => mixed_versions::suggest(state, &running_digests(state, view), Some(&node.name)),
     };
     // The release is not necessarily the cause of the failure.
     releases.into_iter().fold(wait, |wait, help| {
@@ -312,7 +313,7 @@ fn settings_wait(state: &State, view: &ClusterView) -> Option<Wait> {
     let changed = changed_settings(state, view).map(|(name, _)| name.as_str());
     let changed: Vec<&str> = changed.collect();
     let should_report = !changed.is_empty() && state.live_plan().is_none();
-    should_report.then(|| waiting::new_settings(&changed))
+    should_report.then(|| wait_reasons::new_settings(&changed))
 }
 
 fn changed_settings<'a>(
@@ -340,10 +341,10 @@ fn mixed_versions_wait(state: &State, view: &ClusterView) -> Option<Wait> {
         format!("{version} on {}", format_names(nodes))
     });
     let summary = summary.collect::<Vec<_>>().join("; ");
-    let mut wait = waiting::mixed_versions(&summary, is_by_scope(state, &running_digests));
+    let mut wait = wait_reasons::mixed_versions(&summary, is_by_scope(state, &running_digests));
     // Do not suggest undoing versions that differ by scope on purpose.
     if wait.kind != WaitKind::Offer {
-        wait.help = one_version::suggest(state, &running_digests, None);
+        wait.help = mixed_versions::suggest(state, &running_digests, None);
     }
     Some(wait)
 }
@@ -389,7 +390,7 @@ fn diverged_state_waits(state: &State) -> Vec<Wait> {
         .into_iter()
         .flat_map(|snapshot| snapshot.diverged_members());
     let members = differ.filter(|name| state.nodes.contains_key(*name));
-    members.map(waiting::state_diverged).collect()
+    members.map(wait_reasons::state_diverged).collect()
 }
 
 /// Reports nodes that run a revoked release. They are not stopped, because that would cause an
@@ -401,11 +402,11 @@ fn revoked_release_waits(state: &State, view: &ClusterView) -> Vec<Wait> {
             .iter()
             .filter(|(_, digest)| **digest == quarantine.sha256);
         let nodes: Vec<&NodeName> = affected.map(|(name, _)| *name).collect();
-        let leaving =
-            leave_revoked::pending_rollbacks(state).filter(|(_, node, _)| nodes.contains(&node));
+        let leaving = roll_back_revoked::pending_rollbacks(state)
+            .filter(|(_, node, _)| nodes.contains(&node));
         let leaving: Vec<_> = leaving.map(|(_, node, when)| (node, when)).collect();
-        let mut wait = waiting::revoked(quarantine, &nodes, &leaving);
-        wait.help = one_version::suggest(state, &running_digests, Some(nodes.first()?));
+        let mut wait = wait_reasons::revoked(quarantine, &nodes, &leaving);
+        wait.help = mixed_versions::suggest(state, &running_digests, Some(nodes.first()?));
         let others = "to list other releases";
         Some(if wait.help.is_empty() {
             wait.help(others, "aegis-updates release list")
@@ -426,7 +427,7 @@ fn disputed_release_waits(state: &State) -> impl Iterator<Item = Wait> {
         .values()
         .flat_map(|known| &known.metadata.disputed);
     let open = all.filter(|(sha256, _)| !state.quarantine.contains_key(*sha256));
-    open.map(|(_, dispute)| waiting::disputed(dispute))
+    open.map(|(_, dispute)| wait_reasons::disputed(dispute))
 }
 
 /// Returns the binary that each node runs or, if its database is down, would start.
@@ -470,9 +471,9 @@ fn new_release_wait(state: &State, view: &ClusterView) -> Option<Wait> {
         && state.live_plan().is_none()
         && !state.quarantine.contains_key(&newest.sha256)
         && !was_rolled_back(state, newest.sha256);
-    let blockers = unattended::blockers(state, view);
+    let blockers = automatic::blockers(state, view);
     let window = repository.window.as_ref();
-    is_new.then(|| waiting::release_available(&newest.version, window, &blockers))
+    is_new.then(|| wait_reasons::release_available(&newest.version, window, &blockers))
 }
 
 /// Returns whether a rollback plan undid this release. Such a release is not advertised again, but
@@ -491,12 +492,12 @@ fn was_rolled_back(state: &State, release: Digest) -> bool {
 fn observe_only_wait(state: &State) -> Option<Wait> {
     let observe_only_wait = state.nodes.values().filter(|node| node.observe_only);
     let names: Vec<&str> = observe_only_wait.map(|node| node.name.as_str()).collect();
-    (!names.is_empty()).then(|| waiting::observe_only(&names))
+    (!names.is_empty()).then(|| wait_reasons::observe_only(&names))
 }
 
 fn two_node_wait(state: &State) -> Option<Wait> {
     let mut voters = state.head.membership.voters.iter();
     let voter = state.node_of_member(*voters.next()?)?;
     let is_alone = state.nodes.len() == 2 && voters.next().is_none();
-    is_alone.then(|| waiting::two_nodes(voter.name.as_str()))
+    is_alone.then(|| wait_reasons::two_nodes(voter.name.as_str()))
 }

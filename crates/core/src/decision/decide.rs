@@ -35,9 +35,10 @@
 //! A `Grant` allows one node to be disrupted. `decide` keeps nothing between calls, so a new leader
 //! needs no recovery procedure.
 
+use super::wait_reasons::Wait;
+use super::{automatic, ca_rotation, wait_reasons};
 use crate::base::ids::MemberId;
-use crate::decision::waiting::{self, Wait};
-use crate::decision::{authority, housekeeping, paused, rollback, rollout, unattended};
+use crate::decision::{housekeeping, paused, rollback, rollout};
 use crate::fleet::view::ClusterView;
 use crate::plans::plan::{Plan, Status};
 use crate::state_machine::commands::Command;
@@ -77,7 +78,7 @@ impl Decision {
 /// state may lack entries that earlier leaders committed.
 pub fn decide(state: &State, view: &ClusterView) -> Decision {
     if !view.is_leader || !state.head.term.opened || state.head.term.number != view.term {
-        return Decision::wait(vec![waiting::not_leading()]);
+        return Decision::wait(vec![wait_reasons::not_leading()]);
     }
     if let Some(command) = housekeeping::revert_unwanted(state) {
         return Decision::propose(command);
@@ -97,9 +98,9 @@ pub fn decide(state: &State, view: &ClusterView) -> Decision {
             }
         }));
     }
-    let unattended = || unattended::next(state, view);
+    let unattended = || automatic::next(state, view);
     Decision {
-        proposal: authority::next(state, view)
+        proposal: ca_rotation::next(state, view)
             .or_else(unattended)
             .or_else(|| housekeeping::record_reachability(state, view)),
         ..Decision::wait(waits)
@@ -122,7 +123,9 @@ fn for_plan(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
 /// cancelled.
 fn stopping_wait(state: &State, plan: &Plan) -> Wait {
     match plan.notice_until_run_ms {
-        Some(until) => waiting::rollback_notice(plan).within(until.saturating_sub(state.run_ms())),
-        None => waiting::cancelling(plan),
+        Some(until) => {
+            wait_reasons::rollback_notice(plan).within(until.saturating_sub(state.run_ms()))
+        }
+        None => wait_reasons::cancelling(plan),
     }
 }

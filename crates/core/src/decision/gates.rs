@@ -7,7 +7,7 @@
 
 use crate::base::ids::MemberId;
 use crate::base::limits::QUORUM_ACK_AGE_MAX;
-use crate::base::numbers::majority;
+use crate::base::quorum_math::majority;
 use crate::decision::{order, quorum};
 use crate::fleet::intent::Evidence;
 use crate::fleet::node::Node;

@@ -11,21 +11,21 @@
 //! - `attention::explain` lists what the cluster is waiting for and what needs an operator.
 
 pub mod attention;
-pub mod authority;
+pub mod automatic;
+pub mod ca_rotation;
 pub mod decide;
 pub mod gates;
 pub mod handoff;
 pub mod housekeeping;
-pub mod one_version;
+pub mod mixed_versions;
 pub mod order;
 pub mod paused;
 pub mod permit;
 pub mod quorum;
 pub mod rollback;
 pub mod rollout;
-pub mod unattended;
 pub mod wait;
-pub mod waiting;
+pub mod wait_reasons;
 
 #[cfg(test)]
 mod tests;

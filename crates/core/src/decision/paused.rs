@@ -3,10 +3,11 @@
 //! If the plan would pause again immediately, the suggestions address the obstacle instead of
 //! offering to resume.
 
+use super::wait_reasons;
+use super::wait_reasons::{Wait, describe_plan, target_versions};
 use crate::base::ids::NodeName;
 use crate::base::limits::HEALTH_AGE_MAX;
-use crate::base::numbers::majority;
-use crate::decision::waiting::{self, Wait, describe_plan, target_versions};
+use crate::base::quorum_math::majority;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
 use crate::plans::gates::Gate;
@@ -153,7 +154,7 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
     } else if can_roll_back {
         let when = format!(
             "to roll back to {}",
-            waiting::describe_rollback_target(plan)
+            wait_reasons::describe_rollback_target(plan)
         );
         wait = wait.help(when, format!("aegis-updates rollback {id}"));
     }

@@ -5,7 +5,7 @@
 
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
-use crate::base::numbers::majority;
+use crate::base::quorum_math::majority;
 use crate::base::shared::sorted_lookup;
 use crate::base::text::format_names;
 use crate::fleet::view::{ClusterView, Host};

@@ -3,11 +3,12 @@
 //! A rollback has its own safety checks. An unhealthy node needs only a Raft quorum and a stable
 //! membership.
 
+use super::wait_reasons;
 use crate::decision::decide::Decision;
 use crate::decision::rollout::{
     grant, host_working_wait, is_grant_stale, transfer_leadership, unreachable_slot_holders,
 };
-use crate::decision::{gates, handoff, order, waiting};
+use crate::decision::{gates, handoff, order};
 use crate::fleet::intent::Goal;
 use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
@@ -28,7 +29,7 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
             _ => None,
         });
     if let Some((name, why)) = broken {
-        return Decision::wait(vec![waiting::needs_operator(name, why)]);
+        return Decision::wait(vec![wait_reasons::needs_operator(name, why)]);
     }
     let remaining: Vec<_> = plan
         .nodes
@@ -44,7 +45,7 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
         }
         let blocked = gates::for_rollback(state, view, plan, node);
         if !blocked.is_empty() {
-            waits.extend(waiting::gates(plan.id, &node.name, &blocked));
+            waits.extend(wait_reasons::gates(plan.id, &node.name, &blocked));
             waits.extend(unreachable_slot_holders(state, view, node));
             continue;
         }

@@ -4,13 +4,14 @@
 //! allows its host to disrupt it. The grant gives the node a *slot* in the disruption budget. If a
 //! safety check blocks that, the result explains the wait.
 
+use super::wait_reasons;
+use super::wait_reasons::Wait;
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::base::limits::GRANT_AGE_MAX;
 use crate::decision::decide::Decision;
 use crate::decision::housekeeping::step_timeout;
 use crate::decision::paused::can_continue_without;
-use crate::decision::waiting::{self, Wait};
 use crate::decision::{gates, handoff, order};
 use crate::fleet::intent::{OthersHealthy, PermitKind};
 use crate::fleet::node::Node;
@@ -31,7 +32,7 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
             Status::Pending | Status::Staging => {
                 let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
                 waits.push(if is_reachable(view, name) {
-                    waiting::staging(plan, name, for_ms)
+                    wait_reasons::staging(plan, name, for_ms)
                 } else {
                     unreachable_wait(state, view, plan, name)
                 });
@@ -103,7 +104,7 @@ fn grant_next(state: &State, view: &ClusterView, plan: &Plan, mut waits: Vec<Wai
     };
     let (purpose, blocked) = grant_checks(state, view, plan, node);
     if !blocked.is_empty() {
-        waits.extend(waiting::gates(plan.id, &node.name, &blocked));
+        waits.extend(wait_reasons::gates(plan.id, &node.name, &blocked));
         waits.extend(unreachable_slot_holders(state, view, node));
         return Decision {
             waits,
@@ -165,34 +166,34 @@ pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &
             .is_some();
         return match left_ms {
             0 if !reachable => unreachable_wait(state, view, plan, &node.name),
-            _ => waiting::drained(&node.name, left_ms),
+            _ => wait_reasons::drained(&node.name, left_ms),
         };
     }
     let Some(sample) = view.hosts.get(&node.name).and_then(Host::fresh_sample) else {
         return unreachable_wait(state, view, plan, &node.name);
     };
     let Some(progress) = plan.nodes.get(&node.name) else {
-        return waiting::host_working(&node.name, None, None);
+        return wait_reasons::host_working(&node.name, None, None);
     };
     let (Status::Updating { step } | Status::RollingBack { step }) = progress.status else {
-        return waiting::host_working(&node.name, None, None);
+        return wait_reasons::host_working(&node.name, None, None);
     };
     if let Some(what) = sample.remarks.trouble.as_deref()
         && step == Some(Step::Soaking)
         && sample.healthy
     {
-        return waiting::host_check_failing(&node.name, what);
+        return wait_reasons::host_check_failing(&node.name, what);
     }
     let health_error = sample.remarks.unwell.as_deref().filter(|_| !sample.healthy);
     let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
-    let wait = waiting::host_working(&node.name, step, health_error).since(for_ms);
+    let wait = wait_reasons::host_working(&node.name, step, health_error).since(for_ms);
     let timeout = step.and_then(|step| step_timeout(plan, node, step));
     let Some(timeout) = timeout.filter(|_| health_error.is_some()) else {
         return wait;
     };
     let rollback_to = progress.rollback_target.as_ref();
     let rollback_to = rollback_to.map(|rollback_to| match plan.kind {
-        Kind::Restart => waiting::describe_rollback_target(plan),
+        Kind::Restart => wait_reasons::describe_rollback_target(plan),
         Kind::Update | Kind::Drain | Kind::Rollback => rollback_to.version.clone(),
     });
     // A node that fails during a rollback needs an operator.
@@ -234,7 +235,7 @@ pub fn unreachable_wait(state: &State, view: &ClusterView, plan: &Plan, name: &N
         .map_or(0, |host| host.unreachable_for.0);
     let can_be_skipped = can_continue_without(state, view, plan, name);
     if plan.status != plan::Status::InProgress {
-        return waiting::host_unreachable(
+        return wait_reasons::host_unreachable(
             name,
             "the plan continues when it is reachable",
             can_be_skipped,
@@ -250,7 +251,7 @@ pub fn unreachable_wait(state: &State, view: &ClusterView, plan: &Plan, name: &N
         .unreachable_after
         .0
         .saturating_sub(unreachable_for);
-    let wait = waiting::host_unreachable(name, next, can_be_skipped);
+    let wait = wait_reasons::host_unreachable(name, next, can_be_skipped);
     wait.since(unreachable_for).within(left)
 }
 
@@ -264,6 +265,6 @@ pub fn unreachable_slot_holders(state: &State, view: &ClusterView, candidate: &N
     let holders = state.other_slot_holders(&candidate.name);
     let unreachable_wait = holders.filter(|node| !is_reachable(view, &node.name));
     unreachable_wait
-        .map(|node| waiting::slot_holder_unreachable(&node.name))
+        .map(|node| wait_reasons::slot_holder_unreachable(&node.name))
         .collect()
 }

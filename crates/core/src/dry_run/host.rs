@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::group::HostMessage;
+use super::cluster::HostMessage;
 use super::{Fault, Simulation};
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName};

@@ -9,14 +9,14 @@
 //! This is unrelated to the data rehearsal in `agent::protection`, which runs a real binary on a
 //! copy of the data.
 
-mod group;
+mod cluster;
 mod host;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use group::HostMessage;
 use host::Host;
 
+use self::cluster::HostMessage;
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName, PlanId};
 use crate::host_machine::Input;

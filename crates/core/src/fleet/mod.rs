@@ -7,7 +7,7 @@
 //!
 //! This module makes no decisions. `decision` and `machine` do.
 
-pub mod ca_replacement;
+pub mod ca_rotation;
 pub mod intent;
 pub mod label;
 pub mod node;

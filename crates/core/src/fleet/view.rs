@@ -8,11 +8,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::ca_rotation;
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::{Generation, MemberId, NodeName};
 use crate::base::limits::HEALTH_AGE_MAX;
-use crate::fleet::ca_replacement;
 use crate::plans::progress::Step;
 
 /// The health sample that each host sends to the leader every second.
@@ -79,7 +79,7 @@ pub struct Host {
     /// The time since such a probe last found the database serving.
     pub served_ago: Option<Millis>,
     /// The CA rotation step that the host has completed, according to its newest sample.
-    pub ca_rotation_step: Option<ca_replacement::Step>,
+    pub ca_rotation_step: Option<ca_rotation::Step>,
     /// The log index that the host's member had applied at that sample. Older daemons do not report
     /// it.
     pub applied: Option<u64>,

@@ -12,9 +12,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
+use super::context::{Flow, StepContext};
 use super::input::{EffectOutput, FailureKind};
 use super::ledger::{Ledger, Work};
-use super::turn::{Flow, StepContext};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
 use super::data_checks::Protection;
+use super::data_loss::DataCopyRecord;
 use super::input::{Failure, Process};
-use super::written::DataCopyRecord;
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, NodeName};
 use crate::fleet::intent::{Goal, Intent, PermitKind};

@@ -56,7 +56,7 @@ pub mod ledger;
 
 pub mod memory;
 
-mod turn;
+mod context;
 
 mod permits;
 
@@ -64,21 +64,21 @@ mod probes;
 
 mod reports;
 
+mod data_loss;
 mod work;
-mod written;
 
 mod staging;
 
-mod approach;
+mod drain;
 
-mod boundary;
+mod swap;
 
-mod proof;
+mod verify;
 
-mod putting_back;
+mod revert;
 
-mod alone;
-mod restoring;
+mod isolation;
+mod restore;
 
 mod data_checks;
 
@@ -107,7 +107,7 @@ pub use memory::Host;
 /// At most one `Action::Run` is outstanding at any time, across all calls. This function does not
 /// panic, whatever the ledger contains.
 pub fn advance(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
-    turn::run(host, input, now)
+    context::run(host, input, now)
 }
 
 #[cfg(test)]

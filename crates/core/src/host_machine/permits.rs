@@ -7,10 +7,10 @@
 //! checks before it grants one, so that a host cannot take its node down on an outdated decision.
 
 use super::action::{Action, Effect};
+use super::context::StepContext;
 use super::data_checks::DataEffect;
 use super::input::AppliedState;
 use super::ledger::{EffectOwner, IsolatedRecovery, PermitAttempt, Phase, Work};
-use super::turn::StepContext;
 use crate::base::duration::Millis;
 use crate::base::limits::{PERMIT_LEASE, PERMIT_WAIT};
 use crate::fleet::intent::{Goal, Intent, Permit, PermitKind};

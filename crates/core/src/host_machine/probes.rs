@@ -4,9 +4,9 @@
 //! `isolation` decides whether to react.
 
 use super::action::Effect;
+use super::context::StepContext;
 use super::input::{EffectOutput, Failure, HealthProbe, Process};
 use super::ledger::{Phase, Work};
-use super::turn::StepContext;
 use crate::base::digest::Digest;
 use crate::base::limits::{ISOLATED_AFTER, PROBE_AGE_MAX};
 use crate::fleet::intent::Goal;

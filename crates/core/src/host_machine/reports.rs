@@ -5,9 +5,9 @@
 //! afterwards, because a recovered database can free the node's slot in the disruption budget.
 
 use super::action::Action;
+use super::context::StepContext;
 use super::input::AppliedState;
 use super::ledger::Phase;
-use super::turn::StepContext;
 use crate::base::duration::Millis;
 use crate::base::ids::Generation;
 use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Report};

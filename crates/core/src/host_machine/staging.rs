@@ -4,9 +4,9 @@
 //! Staging does not disrupt the database, so it needs no permit from the leader.
 
 use super::action::Effect;
+use super::context::{Flow, StepContext};
 use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
-use super::turn::{Flow, StepContext};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;

@@ -6,11 +6,11 @@
 //! numbered parts (`Work::part`), each of which usually runs one effect.
 
 use super::action::Effect;
+use super::context::{Flow, StepContext};
 use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{EffectOwner, Phase, Work};
 use super::permits::PermitStatus;
-use super::turn::{Flow, StepContext};
 use crate::base::failure::Class;
 use crate::fleet::intent::{Goal, Intent, PermitKind};
 use crate::fleet::observation::{IntentResult, Rejoin, Report};

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::words::{
+use super::messages::{
     describe_ca_phase, describe_drain_end, describe_invalidation, describe_node_status,
     describe_plan_purpose, describe_result, describe_schedule, describe_scope, describe_step,
     detail_suffix, names, status_verb,
@@ -20,7 +20,7 @@ use crate::base::duration::format_duration;
 use crate::base::failure::Class;
 use crate::base::ids::{Generation, MemberId, NodeName, PlanId, SnapshotId};
 use crate::base::version;
-use crate::fleet::ca_replacement::Phase;
+use crate::fleet::ca_rotation::Phase;
 use crate::fleet::intent::{Evidence, OthersHealthy, PermitKind};
 use crate::fleet::observation::Database;
 use crate::plans::gates::Gate;

@@ -6,5 +6,5 @@
 
 pub mod fact;
 pub mod family;
+pub mod messages;
 pub mod record;
-pub mod words;

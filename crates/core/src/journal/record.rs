@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::fact::Fact;
 use crate::base::digest::Digest;
-use crate::base::packed::INITIAL_CAPACITY;
+use crate::base::msgpack::INITIAL_CAPACITY;
 
 /// One record of the journal. Readers that may meet facts from a newer build use a raw type for
 /// `F`.

@@ -10,13 +10,13 @@
 //! applies the transitions, and `decision` chooses the next one.
 
 pub mod approval;
-pub mod at_once;
 pub mod cost;
 pub mod data_policy;
 pub mod deadlines;
 pub mod edit;
 pub mod gates;
 pub mod hold;
+pub mod max_unavailable;
 pub mod origins;
 pub mod plan;
 pub mod progress;

@@ -5,13 +5,13 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::at_once::AtOnce;
 use super::deadlines::Deadlines;
+use super::max_unavailable::AtOnce;
 use super::window::Window;
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::base::limits::{ROLLBACK_NOTICE, UNREACHABLE_AFTER};
-use crate::base::numbers::majority;
+use crate::base::quorum_math::majority;
 
 /// How a plan runs: its pace, node order, timeouts and failure handling.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

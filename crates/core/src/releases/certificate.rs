@@ -14,7 +14,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::exact::StrictJson;
+use super::strict_json::StrictJson;
 use crate::base::digest::Digest;
 
 const PAYLOAD: &str = "application/vnd.in-toto+json";

@@ -7,15 +7,15 @@
 //!
 //! Each host verifies the repository's signatures itself, in `agent::trust`.
 
+pub mod attestation_policy;
 pub mod builders;
 pub mod certificate;
-pub mod demands;
 pub mod enclave;
-mod exact;
 pub mod manifest;
 pub mod provenance;
 pub mod quarantine;
 pub mod repository;
+mod strict_json;
 
 /// Returns this host's platform, such as `x86_64-linux`.
 pub fn platform() -> String {

@@ -27,14 +27,14 @@
 
 use super::commands::access::replace_admin;
 use super::commands::{Apply, Class, Command, Proposer};
-use super::edges::transition_plan;
+use super::idempotency::KeyLookup;
 use super::quorum_loss::check_commit_gap;
 use super::refusal::Refusal;
-use super::requests::{self, KeyLookup};
 use super::settle::settle;
-use super::snapshots;
 use super::state::{Reply, State, Term};
 use super::submission::{Position, Submission};
+use super::transitions::transition_plan;
+use super::{idempotency, snapshots};
 use crate::access::principal::Principal;
 use crate::base::ids::{MemberId, NodeName};
 use crate::base::limits::{REASON_LENGTH_MAX, RUN_STEP_MAX};
@@ -89,7 +89,7 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
     };
     let mut key_to_store = None;
     if let Some(request) = request {
-        match requests::look_up(state, actor, request, command.class()) {
+        match idempotency::look_up(state, actor, request, command.class()) {
             KeyLookup::Resolved(result) => {
                 let facts = Vec::new();
                 return Outcome { result, facts };
@@ -120,7 +120,7 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         Err(_) => {}
     }
     if let (Ok(reply), Some(request)) = (&result, key_to_store) {
-        requests::keep(state, actor, request, reply);
+        idempotency::keep(state, actor, request, reply);
     }
     let facts = append_to_journal(state, context, host);
     Outcome { result, facts }

@@ -1,9 +1,9 @@
 //! The replicated side of the data checks: which policy a host applies, and what it reports.
 
 use super::apply::Context;
-use super::edges::transition_plan;
 use super::refusal::Refusal;
 use super::state::State;
+use super::transitions::transition_plan;
 use crate::base::ids::{NodeName, PlanId};
 use crate::plans::data_policy::DataPolicy;
 use crate::plans::plan::{Plan, Status};

@@ -8,7 +8,7 @@
 //!
 //! The checks that only the leader can run are in `decision::gates`.
 
-use super::held;
+use super::hold_gates;
 use super::preconditions::snapshot_gate;
 use super::state::State;
 use crate::base::ids::{MemberId, NodeName};
@@ -66,7 +66,7 @@ pub fn for_update(
     ];
     let mut blocked: Vec<BlockedGate> = gates.into_iter().filter_map(Result::err).collect();
     blocked.retain(|blocked| !plan.overridden.contains(&blocked.gate));
-    blocked.splice(..0, held::check_hold_and_window(state, plan).err());
+    blocked.splice(..0, hold_gates::check_hold_and_window(state, plan).err());
     blocked
 }
 

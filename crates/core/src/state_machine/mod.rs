@@ -18,38 +18,38 @@
 
 pub mod apply;
 pub mod approvals;
-#[cfg(any(test, feature = "testing"))]
-pub mod check;
 pub mod commands;
 pub mod data_checks;
-pub mod edges;
 pub mod gates;
-pub mod held;
-pub mod image;
+pub mod hold_gates;
+pub mod idempotency;
+#[cfg(any(test, feature = "testing"))]
+pub mod invariants;
+pub mod managed_state;
 pub mod new_node;
 pub mod no_return;
-pub mod pending;
 pub mod permits;
+pub mod persistence;
+pub mod plan_expiry;
 mod plan_row;
+pub mod plan_start;
 pub mod preconditions;
-pub mod preference;
 pub mod quarantine;
 pub mod quorum_loss;
-pub mod records;
 pub mod refusal;
-pub mod request;
-pub mod requests;
 pub mod restart;
+pub mod rollback_preference;
+pub mod scope_status;
 pub mod settle;
 pub mod snapshots;
-pub mod standing;
-pub mod starting;
 pub mod state;
 pub mod stored_text;
 pub mod submission;
 pub mod table;
 #[cfg(any(test, feature = "testing"))]
 pub mod test_log;
+pub mod transitions;
+pub mod validation;
 
 #[cfg(test)]
 pub(crate) mod tests;

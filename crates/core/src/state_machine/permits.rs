@@ -4,9 +4,9 @@
 //! The leader runs these checks before it appends the request, and every member runs them again
 //! when it applies the entry.
 
-use super::edges::wrong_node_status;
 use super::refusal::Refusal;
 use super::state::State;
+use super::transitions::wrong_node_status;
 use crate::base::ids::NodeName;
 use crate::fleet::intent::{Goal, Permit, PermitKind};
 use crate::fleet::node::Node;

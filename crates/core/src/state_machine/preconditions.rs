@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use super::apply::Context;
 use super::commands::ProposeSnapshot;
-use super::edges::transition_plan;
-use super::held;
+use super::hold_gates;
 use super::refusal::Refusal;
 use super::state::State;
+use super::transitions::transition_plan;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
 use crate::plans::gates::{BlockedGate, Gate};
@@ -110,7 +110,7 @@ pub fn take_snapshot(
     }
     let is_due = plan.is_advancing()
         && plan.all_staged()
-        && held::check_hold_and_window(state, plan).is_ok();
+        && hold_gates::check_hold_and_window(state, plan).is_ok();
     if is_due && !databases.is_empty() {
         let proposal = ProposeSnapshot {
             databases,

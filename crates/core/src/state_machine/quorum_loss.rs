@@ -2,9 +2,9 @@
 //! `docs/internals/quorum-loss.md`.
 
 use super::apply::Context;
-use super::edges::transition_plan;
 use super::refusal::Refusal;
 use super::state::State;
+use super::transitions::transition_plan;
 use crate::base::duration::format_duration;
 use crate::base::ids::PlanId;
 use crate::journal::fact::Fact;

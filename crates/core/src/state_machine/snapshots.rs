@@ -17,7 +17,7 @@ use crate::base::ids::{NodeName, PlanId, SnapshotId};
 use crate::base::limits::{
     FENCE_MAX, PLANS_KEPT, RECENT_PLANS_KEPT, ROLLBACK_WINDOW, SNAPSHOT_EVERY_PLANS, SNAPSHOTS_KEPT,
 };
-use crate::base::numbers::majority;
+use crate::base::quorum_math::majority;
 use crate::journal::fact::Fact;
 use crate::plans::plan::Plan;
 use crate::snapshots::{Snapshot, Status};

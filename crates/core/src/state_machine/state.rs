@@ -17,7 +17,7 @@ use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName, PlanId, SnapshotId};
 use crate::base::version;
 use crate::cache::CacheFloor;
-use crate::fleet::ca_replacement::CaRotation;
+use crate::fleet::ca_rotation::CaRotation;
 use crate::fleet::node::Node;
 use crate::plans::hold::Hold;
 use crate::plans::plan::{Plan, Status};

@@ -10,7 +10,7 @@ use std::ops::Deref;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::base::packed;
+use crate::base::msgpack;
 use crate::base::shared::Map;
 
 /// The key and new value of a changed row. `None` deletes the row.
@@ -235,12 +235,12 @@ fn stored_key<R: Row>(key: &R::Key) -> Vec<u8> {
 }
 
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::with_capacity(packed::INITIAL_CAPACITY);
+    let mut bytes = Vec::with_capacity(msgpack::INITIAL_CAPACITY);
     rmp_serde::encode::write_named(&mut bytes, value)
         .map_err(|error| format!("failed to encode a row: {error}"))?;
     Ok(bytes)
 }
 
 pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, String> {
-    packed::decode(bytes).map_err(|error| format!("failed to decode row {key}: {error}"))
+    msgpack::decode(bytes).map_err(|error| format!("failed to decode row {key}: {error}"))
 }

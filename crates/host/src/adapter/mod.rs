@@ -9,18 +9,19 @@
 //! handle deadlines and retries, and decide what to do with a result.
 
 pub mod aegis;
-mod call;
 mod data;
 mod error;
 pub mod http;
 mod json_summary;
+mod request;
 
 pub use aegis::Aegis;
-pub(crate) use call::client;
 pub use data::REPLICATED_MODEL;
 pub use error::Error;
 pub use http::Http;
 use serde::{Deserialize, Serialize};
+
+pub(crate) use self::request::client;
 
 /// The result of one health check.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,9 +8,9 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::plans::origins::NotAllowed;
 
-use super::fetch::trouble;
-use super::fetch::trouble::FetchError;
-use super::room::SpaceShortage;
+use super::disk_space::SpaceShortage;
+use super::fetch::fetch_error;
+use super::fetch::fetch_error::FetchError;
 use crate::files;
 
 /// Why an archive was rejected.
@@ -48,7 +48,7 @@ pub enum Error {
         doing: &'static str,
         trouble: FetchError,
     },
-    #[error("{url} returned HTTP status {status}{}", trouble::status_hint(*.status, .proxy.as_deref()))]
+    #[error("{url} returned HTTP status {status}{}", fetch_error::status_hint(*.status, .proxy.as_deref()))]
     OriginRefused {
         url: String,
         status: u16,

@@ -17,27 +17,27 @@
 //! is the job of `agent::process`.
 
 pub mod archive;
+pub mod disk_space;
 pub mod elf;
 mod error;
 pub mod fetch;
 pub mod install;
-mod plain;
+mod plain_file;
 pub mod probe;
 pub mod prune;
-pub mod room;
 pub mod stage;
 pub mod verify;
 
 pub use error::{ArchiveFault, Error};
-pub use room::{free_space, require_space, require_writable};
 pub use stage::stage_binary;
 pub use verify::{DigestCache, KnownDigest, verify_sha256};
 
+pub use self::disk_space::{free_space, require_space, require_writable};
+pub use self::fetch::checksums::published_digest;
 pub use self::fetch::download::download_binary;
+pub use self::fetch::fetch_config::FetchConfig;
 pub use self::fetch::origin::Client;
-pub use self::fetch::reach::FetchConfig;
 pub use self::fetch::source::Limits;
-pub use self::fetch::sums::published_digest;
 pub use self::install::apply::{
     Applied, Prepared, apply_before, apply_binary, discard, find_any_prepared,
     is_durably_installed, prepare, prepared,

@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::failures::{binary_failure, process_failure, timed_out};
 use super::{Executor, HostPaths};
-use crate::binary::fetch::shared;
-use crate::binary::fetch::shared::FetchTarget;
+use crate::binary::fetch::peer_fetch;
+use crate::binary::fetch::peer_fetch::FetchTarget;
 use crate::binary::probe::Probe;
 use crate::binary::{
     Limits, Prepared, Running, apply_before, backup_current_binary, discard, has_durable_backup,
@@ -103,7 +103,7 @@ impl Executor {
         let Err(error) = verify_sha256(&path, digest).await else {
             return Ok(EffectOutput::Nothing);
         };
-        match shared::found(&*self.link, backups, digest, &Limits::default()).await {
+        match peer_fetch::found(&*self.link, backups, digest, &Limits::default()).await {
             Some(_) => Ok(EffectOutput::Nothing),
             None => Err(Failure::new(
                 FailureKind::Permanent,

@@ -14,9 +14,9 @@ use tokio::time::Instant;
 use super::failures::{binary_failure, trust_failure};
 use super::{Executor, HostPaths};
 use crate::binary::fetch::download::Downloaded;
-use crate::binary::fetch::shared::{FetchTarget, fetch};
+use crate::binary::fetch::peer_fetch::{FetchTarget, fetch};
 use crate::binary::{Client, Limits};
-use crate::link::ClusterLink;
+use crate::cluster_link::ClusterLink;
 use crate::trust::SignedRelease;
 
 /// Distinguishes an unreachable origin from a slow one.

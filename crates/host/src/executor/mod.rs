@@ -11,12 +11,12 @@ mod artifacts;
 mod data;
 mod failures;
 mod fetching;
-mod local;
+mod hooks;
+mod multi_file;
 mod probes;
 mod process;
 mod pruning;
 mod traffic;
-mod whole;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -30,12 +30,12 @@ use aegis_updates_core::host_machine::{
     Effect, EffectOutput, Failure, FailureKind, HealthProbe, Ledger,
 };
 use futures_util::future::BoxFuture;
-pub use local::{HookRunner, Hooks};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-pub use whole::SINGLE_BINARY_RELEASE;
 
+pub use self::hooks::{HookRunner, Hooks};
+pub use self::multi_file::SINGLE_BINARY_RELEASE;
 use super::adapter::{self, Adapter};
 use super::binary::{DigestCache, FetchConfig, Prepared};
 use super::data::DatabaseDataDir;
@@ -43,12 +43,12 @@ use super::effects::HostEffects;
 use super::files::{self, run_blocking};
 use super::install::Install;
 use super::ledger_file::LedgerFile;
-use super::link::ClusterLink;
 use super::lock::ExecutorLock;
 use super::process::{self as manager, ProcessManager};
 use super::protection::Protector;
 use super::readiness::ReadinessSwitch;
 use super::trust::Keyring;
+use crate::cluster_link::ClusterLink;
 
 /// Performs actions on this host's files, the database's process and the database's API.
 pub struct Executor {

@@ -13,7 +13,7 @@ use super::{Executor, HostPaths};
 use crate::adapter::HealthSample;
 use crate::binary::free_space;
 use crate::binary::install::start_lock;
-use crate::boot;
+use crate::boot_clock;
 use crate::files::run_blocking;
 use crate::process::{Error, RunningProcess, proc};
 use crate::readiness::{ReadinessSwitch, State};
@@ -27,7 +27,7 @@ impl Executor {
         drained: bool,
         response_timeout: Millis,
     ) -> HealthProbe {
-        let at_ms = boot::now_ms();
+        let at_ms = boot_clock::now_ms();
         // Identify the process first, so that a response from a previous process is never
         // attributed to this one.
         let inspected = self.inspect_process().await;

@@ -11,7 +11,7 @@ use aegis_updates_core::plans::origins::archive_digest;
 use tokio::time::Instant;
 
 use super::Executor;
-use crate::binary::archive::unpacked;
+use crate::binary::archive::release_dirs;
 use crate::binary::prune::prune;
 use crate::binary::{Error, discard, find_any_prepared};
 use crate::files;
@@ -86,7 +86,7 @@ impl Executor {
         let pruned = files::run_blocking(move || {
             let artifacts = prune(&paths.artifacts, &staged, STAGED_KEPT)?;
             let backups = prune(&paths.backups, &needed, keep_count)?;
-            let unpacked = unpacked::prune(&paths.install, &needed, keep_count)?;
+            let unpacked = release_dirs::prune(&paths.install, &needed, keep_count)?;
             Ok::<_, Error>(artifacts + backups + unpacked)
         });
         match pruned.await {

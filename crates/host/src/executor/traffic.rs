@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Executor;
 use super::failures::{adapter_failure, process_failure, timed_out};
-use super::local::HookPhase;
+use super::hooks::HookPhase;
 use crate::adapter::{Peer, RejoinEvidence};
 use crate::process::count_active_connections;
 

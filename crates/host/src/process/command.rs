@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::outside::{ServiceBackend, ServiceState, ServiceStatus, ended, run};
+use super::external::{ServiceBackend, ServiceState, ServiceStatus, ended, run};
 use super::{Error, proc};
 use crate::files;
 use crate::install::Install;

@@ -11,13 +11,13 @@
 //! information from `/proc`. The host state machine decides when to stop the database and which
 //! binary to start.
 
+pub mod builtin;
 mod command;
+pub mod detect;
 mod error;
+mod external;
 mod idle;
-pub mod keeper;
 pub mod launch;
-mod outside;
-pub mod own;
 mod pm2;
 pub mod proc;
 mod systemd;
@@ -33,14 +33,14 @@ use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
 pub use command::CommandBackend;
 pub use error::Error;
 use futures_util::future::BoxFuture;
-pub use outside::ExternalManager;
-pub use own::BuiltinManager;
 pub use pm2::Pm2;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 pub use systemd::Systemd;
 
+pub use self::builtin::BuiltinManager;
+pub use self::external::ExternalManager;
 use crate::binary::{DigestCache, KnownDigest};
 use crate::files;
 use crate::files::at;

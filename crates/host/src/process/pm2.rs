@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use tokio::process::Command;
 
-use super::outside::{ServiceBackend, ServiceState, ServiceStatus, run};
+use super::external::{ServiceBackend, ServiceState, ServiceStatus, run};
 use super::{Error, proc};
 use crate::session::{Owner, ResourceLimits};
 use crate::{files, session};

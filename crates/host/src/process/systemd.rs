@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::process::Command;
 
-use super::outside::{ServiceBackend, ServiceState, ServiceStatus, run};
+use super::external::{ServiceBackend, ServiceState, ServiceStatus, run};
 use super::{Error, proc};
 
 /// The shortest safe `TimeoutStopSec`. The database may need this long to save its data.

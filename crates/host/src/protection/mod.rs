@@ -27,9 +27,9 @@ use tokio_util::sync::CancellationToken;
 use self::helper::Helper;
 use super::adapter::Adapter;
 use super::install::Install;
-use super::link::ClusterLink;
 use super::process::ProcessManager;
 use super::process::launch::{Launch, argument};
+use crate::cluster_link::ClusterLink;
 
 /// Reads how the built-in supervisor would start the database now. Blocking.
 pub type ConfiguredLaunch = Arc<dyn Fn() -> Option<Launch> + Send + Sync>;

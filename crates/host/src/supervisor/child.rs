@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
 use super::log;
-use super::wire::ProcessExit;
+use super::protocol::ProcessExit;
 use crate::files::{Error, at};
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, proc};

@@ -11,14 +11,14 @@
 
 mod backoff;
 mod child;
-mod keeper;
+mod event_loop;
 pub mod log;
-mod note;
-mod notebook;
-mod renewal;
+mod protocol;
+mod reexec;
 mod settings;
 mod socket;
-mod wire;
+mod state;
+mod state_file;
 
 use std::fs::{File, Metadata, TryLockError};
 use std::future::pending;
@@ -26,17 +26,17 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-pub use keeper::SettingsLoader;
 pub(crate) use log::open as open_log;
-pub(crate) use note::SupervisorState;
-pub use note::write_allowed;
 pub use settings::Settings;
 pub(crate) use socket::call;
 use tokio::signal::unix::{SignalKind, signal};
-#[cfg(feature = "testing")]
-pub use wire::DesiredState;
-pub use wire::{ConfigComparison, Outcome, Reply, Request, Status};
 
+pub use self::event_loop::SettingsLoader;
+#[cfg(feature = "testing")]
+pub use self::protocol::DesiredState;
+pub use self::protocol::{ConfigComparison, Outcome, Reply, Request, Status};
+pub(crate) use self::state::SupervisorState;
+pub use self::state::write_allowed;
 use super::files::{self, at};
 
 const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,7 +76,7 @@ pub async fn run(settings: Settings, load_settings: SettingsLoader) -> Result<()
     let lock = lock(&directory)?;
     let (commands, inbox) = tokio::sync::mpsc::channel(16);
     let server = tokio::spawn(socket::serve(settings.data_dir.clone(), commands));
-    let event_loop = keeper::SupervisorLoop::resume(settings, load_settings)
+    let event_loop = event_loop::SupervisorLoop::resume(settings, load_settings)
         .await
         .map_err(Error::Io)?;
     let supervise = async {
@@ -98,7 +98,7 @@ pub async fn run(settings: Settings, load_settings: SettingsLoader) -> Result<()
     };
     if let Some(program) = new_binary {
         tracing::info!("re-executing the supervisor with the newly installed aegis-updates binary");
-        let error = renewal::exec(&program);
+        let error = reexec::exec(&program);
         // The daemon will spawn a new supervisor.
         tracing::error!(%error, program = %program.display(), "failed to re-execute the supervisor");
     }

@@ -11,7 +11,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::wire::{Reply, Request};
+use super::protocol::{Reply, Request};
 use crate::files;
 
 /// The size limit of a message, far above any real request or reply.

@@ -17,7 +17,7 @@ use tough::async_trait;
 use tough::key_source::KeySource;
 use tough::sign::{Sign, parse_keypair};
 
-use super::make::CommandResult;
+use super::editor::CommandResult;
 use crate::binary::verify::digest_of;
 use crate::files::write_durably;
 

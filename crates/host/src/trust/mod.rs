@@ -9,13 +9,13 @@
 //! The submodules also contain the publisher's tools behind `aegis-updates release`: creating keys,
 //! and editing, publishing and packing a repository.
 
-pub mod carried;
+pub mod editor;
 mod error;
-pub mod files;
 pub mod keys;
-pub mod make;
+pub mod offline;
 pub mod publish;
-pub mod read;
+pub mod transport;
+pub mod verify;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,16 +26,16 @@ use std::sync::{Mutex, PoisonError};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::spec::Binary;
 use aegis_updates_core::plans::version;
+use aegis_updates_core::releases::attestation_policy::AttestationPolicy;
 use aegis_updates_core::releases::builders::Builders;
-use aegis_updates_core::releases::demands::AttestationPolicy;
 use aegis_updates_core::releases::repository::Repository;
 pub use error::Error;
-pub use read::{SignedRelease, VerifiedRepository};
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::PemObject as _;
 use tempfile::TempDir;
 
-use self::files::MetadataSource;
+use self::transport::MetadataSource;
+pub use self::verify::{SignedRelease, VerifiedRepository};
 use crate::binary::FetchConfig;
 use crate::files as disk;
 use crate::files::{at, read_if_present, run_blocking, write_durably};
@@ -135,7 +135,7 @@ impl Keyring {
         let stored = MetadataSource::Kept(repository.metadata.files.clone().into());
         let datastore = self.directory.join(METADATA);
         let policy = self.attestation_policy()?;
-        let read = read::read(&root, repository, stored, &datastore, &policy, wall_ms).await?;
+        let read = verify::read(&root, repository, stored, &datastore, &policy, wall_ms).await?;
         self.pin_newer_root(&root, &read).await?;
         let is_match = |listed: &&SignedRelease| listed.sha256 == binary.digest;
         let listed = read
@@ -175,13 +175,13 @@ impl Keyring {
             let empty = self.scratch_datastore(false).await?;
             let files = files.clone();
             let none = AttestationPolicy::default();
-            read::read(offered, repository, files, empty.path(), &none, wall_ms).await?;
+            verify::read(offered, repository, files, empty.path(), &none, wall_ms).await?;
             trusted_root = own;
         }
         let datastore = self.scratch_datastore(true).await?;
         let (datastore, policy) = (datastore.path(), self.attestation_policy()?);
         let mut read =
-            read::read(trusted_root, repository, files, datastore, &policy, wall_ms).await?;
+            verify::read(trusted_root, repository, files, datastore, &policy, wall_ms).await?;
         read.allows_unsigned = self.allows_unsigned;
         Ok(read)
     }

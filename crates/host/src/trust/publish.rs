@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use aegis_updates_core::base::digest::Digest;
 use tempfile::NamedTempFile;
 
+use super::editor::CommandResult;
 use super::keys::digest;
-use super::make::CommandResult;
-use super::read::format_chain;
+use super::verify::format_chain;
 use crate::files::{entries, parent};
 
 const TIMESTAMP: &str = "metadata/timestamp.json";

@@ -10,7 +10,7 @@ use toml::{Table, Value};
 
 use super::Config;
 use super::compat::fill_defaults;
-use super::given::MergedValue;
+use super::merged::MergedValue;
 
 /// `AEGIS_UPDATES_LISTEN__API` overrides `api` in `[listen]`.
 const PREFIX: &str = "AEGIS_UPDATES_";

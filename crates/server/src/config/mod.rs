@@ -13,8 +13,8 @@ pub mod compat;
 pub mod database;
 pub mod environment;
 pub mod example;
-mod given;
 pub mod load;
+mod merged;
 #[cfg(test)]
 mod tests;
 

@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, SnapshotId};
-use aegis_updates_core::base::packed::INITIAL_CAPACITY;
-use aegis_updates_core::base::{packed, version};
+use aegis_updates_core::base::msgpack::INITIAL_CAPACITY;
+use aegis_updates_core::base::{msgpack, version};
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::{Position, Submission};
-use aegis_updates_core::state_machine::{apply, image, records, snapshots};
+use aegis_updates_core::state_machine::{apply, managed_state, persistence, snapshots};
 use aegis_updates_raft::application::{
     Application, Applied, Column, EntryContext, EntryKind, RestoreError, Row, StoredRow,
 };
@@ -22,7 +22,7 @@ use aegis_updates_raft::fatal::Fatal;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::recent::JournalBuffer;
+use super::journal_buffer::JournalBuffer;
 use super::service::{FencedState, JournalCursor};
 use crate::migration::{self, checkpoint};
 
@@ -179,7 +179,7 @@ impl StateMachine {
                 .fenced
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner) = fenced;
-            match records::digest(state) {
+            match managed_state::digest(state) {
                 Ok(digest) => drop(
                     self.published
                         .snapshot_digest
@@ -265,7 +265,7 @@ impl Application for StateMachine {
             .write()
             .unwrap_or_else(PoisonError::into_inner);
         let state = Arc::make_mut(&mut published);
-        let changed = image::take_changed_rows(state).unwrap_or_else(|error| {
+        let changed = persistence::take_changed_rows(state).unwrap_or_else(|error| {
             self.fatal.trip(error);
             Vec::new()
         });
@@ -286,7 +286,7 @@ impl Application for StateMachine {
 
     fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {
         let rows = rows.collect::<Result<Vec<_>, _>>()?;
-        let state = image::restore(rows.into_iter()).map_err(RestoreError)?;
+        let state = persistence::restore(rows.into_iter()).map_err(RestoreError)?;
         self.published.replace(state);
         Ok(())
     }
@@ -335,7 +335,7 @@ pub fn decode_submission(payload: &[u8]) -> Result<Submission, String> {
         format!("this daemon does not recognize the entry ({why}); start the newer daemon")
     };
     match payload.split_first() {
-        Some((&LAYOUT, body)) => packed::decode(body)
+        Some((&LAYOUT, body)) => msgpack::decode(body)
             .or_else(|error| migration::parse_submission(body).ok_or(error))
             .map_err(|error| unknown(error.to_string())),
         layout => Err(unknown(format!(
@@ -353,7 +353,7 @@ fn encode_reply(result: &Result<Reply, Refusal>) -> Vec<u8> {
 
 /// Decodes the reply that `StateMachine` returned for an entry.
 pub fn decode_reply(bytes: &[u8]) -> Result<Result<Reply, Refusal>, String> {
-    packed::decode(bytes).map_err(|error| format!("failed to decode a reply: {error}"))
+    msgpack::decode(bytes).map_err(|error| format!("failed to decode a reply: {error}"))
 }
 
 #[cfg(test)]
@@ -414,7 +414,7 @@ mod tests {
     fn restored(state: &State) -> Result<(StateMachine, Arc<PublishedState>, Fatal), RestoreError> {
         let fatal = Fatal::new(|_| {});
         let (mut machine, published) = StateMachine::new(fatal.clone());
-        let rows = image::all_rows(state).unwrap();
+        let rows = persistence::all_rows(state).unwrap();
         machine.restore(&mut rows.into_iter().map(Ok))?;
         Ok((machine, published, fatal))
     }
@@ -508,7 +508,7 @@ mod tests {
         let mut head = serde_json::to_value(&state.head).unwrap();
         head.as_object_mut().unwrap().remove("version");
         let row = (b"head".to_vec(), rmp_serde::to_vec_named(&head).unwrap());
-        let read = image::restore(std::iter::once(row)).unwrap();
+        let read = persistence::restore(std::iter::once(row)).unwrap();
         assert_eq!(read.head.version, version::Cluster::FIRST);
     }
 }

@@ -14,15 +14,15 @@ pub mod service;
 pub mod snapshots;
 pub mod watcher;
 
+pub mod agent_link;
 pub mod cache;
 pub mod clock;
 pub mod evidence;
+mod journal_buffer;
 pub mod machine;
 pub mod member_service;
 pub mod notifier;
-pub mod own_host;
 pub mod peers;
-mod recent;
 pub mod reconciler;
 pub mod releases;
 pub mod replica;

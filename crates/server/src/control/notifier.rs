@@ -13,15 +13,15 @@ use aegis_updates_api::member::Order;
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::decision::waiting::describe_plan;
+use aegis_updates_core::decision::wait_reasons::describe_plan;
 use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::journal::messages::{detail_suffix, status_verb};
 use aegis_updates_core::journal::record::{Record, actor_name};
-use aegis_updates_core::journal::words::{detail_suffix, status_verb};
 use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::state_machine::commands::RecordNotified;
 use aegis_updates_core::state_machine::state::State;
-use aegis_updates_host::program;
+use aegis_updates_host::subprocess;
 use aegis_updates_http_client::{TlsTrust, builder, root_cause};
 use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize};
@@ -234,7 +234,7 @@ impl NotifyConfig {
         if let Some(file) = &self.url_file {
             self.post(&read_trimmed(file).await?, &body, unix_s).await?;
         }
-        let result = program::run(&self.command, "", &body, DELIVERY_TIMEOUT).await;
+        let result = subprocess::run(&self.command, "", &body, DELIVERY_TIMEOUT).await;
         result.map_err(|error| error.to_string())
     }
 

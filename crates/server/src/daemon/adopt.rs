@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_host::files;
 use aegis_updates_host::files::at;
-use aegis_updates_host::process::keeper::{DetectedManager, detect_manager};
+use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::launch::Launch;
 use aegis_updates_host::process::proc;
 use toml::{Table, Value};

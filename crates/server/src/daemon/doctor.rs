@@ -13,10 +13,10 @@ use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::member::Consistency;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::limits::RECONNECT_GRACE;
-use aegis_updates_host::binary::archive::unpacked;
+use aegis_updates_host::binary::archive::release_dirs;
 use aegis_updates_host::binary::{free_space, require_writable};
 use aegis_updates_host::install::Install;
-use aegis_updates_host::process::keeper::{DetectedManager, detect_manager};
+use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::proc;
 use aegis_updates_host::{files, marker};
 use rustix::fs::StatVfsMountFlags;
@@ -138,7 +138,7 @@ fn run_host_checks(config: &Config, path: &Path, mut about: impl FnMut(&str, Opt
 
 fn check_release_link(installed: &Install) -> Option<String> {
     installed.link()?;
-    let root = unpacked::root(installed);
+    let root = release_dirs::root(installed);
     root.err().map(|error| error.to_string())
 }
 

@@ -8,7 +8,7 @@ use aegis_updates_raft::member::StartError;
 use aegis_updates_raft::pki;
 use aegis_updates_raft::store::OpenError;
 
-use super::{form, host, identity};
+use super::{bootstrap, host, identity};
 
 /// The stored data is unusable, so an immediate restart would fail the same way.
 pub const EXIT_STORAGE: u8 = 70;
@@ -21,7 +21,7 @@ const EXIT_FAILED: u8 = 1;
 pub enum Error {
     /// This host has neither created nor joined a cluster.
     NoCluster,
-    Form(form::Error),
+    Form(bootstrap::Error),
     Identity(identity::Error),
     Credentials(pki::Error),
     NoCredentials,
@@ -65,10 +65,10 @@ impl Error {
             | Self::Process(_)
             | Self::Ledger(ledger_file::Error::Foreign { .. })
             | Self::Form(
-                form::Error::Member { .. }
-                | form::Error::Owned { .. }
-                | form::Error::Refused(_)
-                | form::Error::Origins(_),
+                bootstrap::Error::Member { .. }
+                | bootstrap::Error::Owned { .. }
+                | bootstrap::Error::Refused(_)
+                | bootstrap::Error::Origins(_),
             )
             | Self::Listen { .. } => EXIT_CONFIGURATION,
             Self::Store(_)

@@ -15,7 +15,7 @@ use aegis_updates_host::adapter::{Adapter, Aegis, Http, RejoinEvidence, aegis, h
 use aegis_updates_host::binary::Client;
 use aegis_updates_host::files::at;
 use aegis_updates_host::json_file::is_too_new;
-use aegis_updates_host::process::keeper::{DetectedManager, detect_manager};
+use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::{
     BuiltinManager, CommandBackend, ExternalManager, Pm2, ProcessManager, Systemd, proc,
 };

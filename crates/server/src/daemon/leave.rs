@@ -32,7 +32,7 @@ pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
     let install = config.database.install();
     let discarded = binary::discard(&install).await;
     discarded.map_err(|error| error.to_string())?;
-    let pruned = binary::archive::unpacked::prune(&install, &BTreeSet::new(), 0);
+    let pruned = binary::archive::release_dirs::prune(&install, &BTreeSet::new(), 0);
     pruned.map_err(|error| error.to_string())?;
     let replaced = install.swap_path();
     marker::release(replaced, &identity.cluster).map_err(|error| error.to_string())?;

@@ -13,7 +13,7 @@ use aegis_updates_core::plans::origins::{Origins, archive_digest};
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::commands::UpdateAddresses;
 use aegis_updates_host::adapter::{Adapter, Peer};
-use aegis_updates_host::binary::fetch::shared::{OFFSET_PAST_END, Piece, piece};
+use aegis_updates_host::binary::fetch::peer_fetch::{OFFSET_PAST_END, Piece, piece};
 use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_host::binary::{
     Client, Error, Limits, archive, download_binary, free_space, published_digest, require_writable,
@@ -23,7 +23,7 @@ use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::supervisor::log;
 use aegis_updates_host::trust::VerifiedRepository;
-use aegis_updates_host::trust::files::MetadataSource;
+use aegis_updates_host::trust::transport::MetadataSource;
 use aegis_updates_host::{files, trust};
 use aegis_updates_raft::pki::{self, Authority};
 use futures_util::future::BoxFuture;

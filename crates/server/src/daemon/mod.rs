@@ -7,30 +7,30 @@
 //! `cluster init` and `cluster join`, and passes the others to `cli`.
 
 pub mod adopt;
-mod chance;
-mod consensus;
+pub mod bootstrap;
 mod data_directory;
 pub mod data_helper;
 pub mod doctor;
 mod error;
-mod faces;
-pub mod form;
-mod former;
 pub mod host;
 mod identity;
 pub mod leave;
+mod listeners;
 mod local_host;
 mod memory;
+mod raft_runtime;
+mod random;
 pub mod recover;
+mod rejoin;
 mod sd_notify;
 pub mod serve;
 mod stored_format;
 mod supervisor_commands;
 mod worker;
 
+pub use self::bootstrap::{Error as FormError, Formed, init, join};
 pub use self::data_directory::DataDirectory;
 pub use self::error::{EXIT_CONFIGURATION, EXIT_STORAGE, Error};
-pub use self::form::{Error as FormError, Formed, init, join};
 pub use self::host::{Error as HostError, supervisor_settings};
 pub use self::identity::Identity;
 pub use self::serve::{Options, serve};

@@ -13,8 +13,8 @@ use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use aegis_updates_raft::store::{Presence, Store};
 
+use super::bootstrap::wall_now;
 use super::data_directory::DataDirectory;
-use super::form::wall_now;
 use super::identity::Identity;
 use super::stored_format;
 use crate::config::Config;

@@ -15,8 +15,8 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::state;
 use aegis_updates_host::adapter::Adapter;
+use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::data::DatabaseDataDir;
-use aegis_updates_host::link::ClusterLink;
 use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::trust::Keyring;
@@ -33,18 +33,20 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::consensus::RaftRuntime;
+use super::bootstrap::fingerprint;
 use super::data_directory::DataDirectory;
 use super::error::{EXIT_STORAGE, Error};
-use super::faces::{self, Listeners};
-use super::form::{self, fingerprint};
 use super::identity::Identity;
-use super::{former, host, local_host, memory, sd_notify, stored_format, worker};
+use super::listeners::Listeners;
+use super::raft_runtime::RaftRuntime;
+use super::{
+    bootstrap, host, listeners, local_host, memory, rejoin, sd_notify, stored_format, worker,
+};
 use crate::config::Config;
+use crate::control::agent_link::AgentLink;
 use crate::control::evidence::SampleStore;
 use crate::control::machine::{PublishedState, StateMachine};
 use crate::control::member_service::{self, Keys, MemberService};
-use crate::control::own_host::AgentLink;
 use crate::control::peers::server::{ServiceCell, handler};
 use crate::control::replica::{Replica, Timeouts};
 use crate::control::{notifier, reconciler, releases, service, snapshots, term};
@@ -106,7 +108,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let (mut work, mut servers) = (JoinSet::new(), JoinSet::new());
     let shutdown = CancellationToken::new();
     spawn_background_tasks(&mut work, &config, &control, adapter.clone(), &stopped);
-    faces::serve(
+    listeners::serve(
         &mut servers,
         listeners,
         control.member_service.clone(),
@@ -155,7 +157,7 @@ async fn identity(config: &Config, options: &Options) -> Result<Identity, Error>
         Identity::load(&config.node.data_dir, &config.node.name).map_err(Error::Identity)?;
     match (known, &options.join) {
         (Some(identity), _) => Ok(identity),
-        (None, Some(ticket)) => form::join(config, ticket).await.map_err(Error::Form),
+        (None, Some(ticket)) => bootstrap::join(config, ticket).await.map_err(Error::Form),
         (None, None) => Err(Error::NoCluster),
     }
 }
@@ -355,7 +357,7 @@ fn spawn_background_tasks(
         replica.clone(),
     ));
     work.spawn(memory::trim_after_startup());
-    work.spawn(former::log_rejoin_instructions(
+    work.spawn(rejoin::log_rejoin_instructions(
         replica.member().participation(),
         service::Service::identity(&*control.member_service).node,
     ));

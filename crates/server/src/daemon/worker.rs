@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use aegis_updates_core::host_machine::{Host, Ledger};
 use aegis_updates_host::adapter::Adapter;
-use aegis_updates_host::boot::BootClock;
+use aegis_updates_host::boot_clock::BootClock;
+use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::driver::Driver;
 use aegis_updates_host::executor::{Executor, HookRunner};
 use aegis_updates_host::files::run_blocking;
 use aegis_updates_host::ledger_file::LedgerFile;
-use aegis_updates_host::link::ClusterLink;
 use aegis_updates_host::lock::ExecutorLock;
 use aegis_updates_host::process;
 use aegis_updates_host::readiness::ReadinessSwitch;

@@ -25,10 +25,10 @@ use clap::ValueEnum as _;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::api::ApiState;
 use super::error::Problem;
-use super::kind::Kind;
+use super::error_kind::Kind;
 use super::route::{JSON, Route};
+use super::state::ApiState;
 use crate::control::service;
 
 pub type HandlerResult = Result<Response<Body>, Problem>;

@@ -7,8 +7,8 @@ use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};
 
-use super::kind::Kind;
-use super::{call, refused};
+use super::error_kind::Kind;
+use super::{call, rejection_status};
 use crate::control::service::{Unavailable, WriteError};
 
 /// Fields of `details` that are also sent under a deprecated name.
@@ -87,7 +87,7 @@ pub fn catalog() -> Value {
         catalog[code] = json!({ "status": status.as_u16(), "details": details, "remedy": remedy });
     };
     for (code, kind, fields, remedy) in Refusal::CODES {
-        add(code, refused::status(*kind), fields, remedy);
+        add(code, rejection_status::status(*kind), fields, remedy);
     }
     let unavailable = [
         Unavailable::QuorumLost,
@@ -128,7 +128,7 @@ impl From<Unavailable> for Problem {
 
 impl From<Refusal> for Problem {
     fn from(refusal: Refusal) -> Self {
-        let status = refused::status(refusal.kind());
+        let status = rejection_status::status(refusal.kind());
         let remedy = refusal.remedy();
         let mut problem = Self::new(status, refusal.code(), refusal.to_string(), remedy);
         // `Refusal` is externally tagged: an object whose only key is the code and whose value

@@ -12,20 +12,20 @@
 //! This layer knows nothing about Raft. It reads the cluster state and submits commands through
 //! `control::service::Service`.
 
-pub mod api;
 pub mod middleware;
 pub mod openapi;
 pub mod router;
 pub mod routes;
+pub mod state;
 pub mod transport;
 
 pub mod call;
 pub mod error;
-pub mod kind;
+pub mod error_kind;
 pub mod parameters;
-pub mod refused;
+pub mod rejection_status;
 pub mod route;
 
-mod shared;
+mod response_cache;
 
 pub mod probes;

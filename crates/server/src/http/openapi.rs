@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use aegis_updates_api::PREFIX;
 use aegis_updates_api::problem::Problem;
-use aegis_updates_api::texts::{CacheKey, Holder, Version};
+use aegis_updates_api::schema::{CacheKey, Holder, Version};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
 use aegis_updates_core::base::limits::REASON_LENGTH_MAX;

@@ -3,8 +3,8 @@
 use aegis_updates_api::journal::JournalCursor;
 use aegis_updates_api::member::{Consistency, Order};
 use aegis_updates_api::plan::PlanStatus;
-use aegis_updates_api::texts::Version;
-use aegis_updates_api::when::Moment;
+use aegis_updates_api::schema::Version;
+use aegis_updates_api::timestamp::Moment;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::journal::family::Family;

@@ -14,10 +14,10 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use axum::routing::get;
 
-use super::api::ApiState;
 use super::error::Problem;
 use super::middleware::auth;
 use super::middleware::auth::ListenerKind;
+use super::state::ApiState;
 use super::transport::certificate::Certificate;
 use crate::control::service::Readiness;
 use crate::metrics;

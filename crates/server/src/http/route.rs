@@ -15,11 +15,11 @@ use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 use utoipa::openapi::{Ref, RefOr, Schema};
 
-use super::api::{BODY_MAX, BODY_TIMEOUT};
 use super::call::{Call, HandlerResult, json, malformed_body};
 use super::error::Problem;
-use super::kind::Kind;
+use super::error_kind::Kind;
 use super::parameters::{Parameter, READ};
+use super::state::{BODY_MAX, BODY_TIMEOUT};
 
 /// One API endpoint, with its handler and everything that the OpenAPI document says about it.
 pub struct Route {

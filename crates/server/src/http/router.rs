@@ -17,30 +17,30 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodFilter, get, on};
 use tokio::time::Instant;
 
-use super::api::ApiState;
 use super::call::{self, Call, HandlerResult, Query};
 use super::error::Problem;
-use super::kind::Kind;
+use super::error_kind::Kind;
 use super::middleware::auth;
 use super::middleware::auth::ListenerKind;
 use super::route::Route;
 use super::routes::{
-    artifacts, begin, cache, cluster, edit, epochs, events, export, holds, journal, members, nodes,
-    plans, policies, quarantine, records, releases, scopes, seed, session, snapshots, steering,
-    tokens,
+    artifacts, cache, cluster, compat, edit, epochs, events, export, holds, journal, members,
+    nodes, plan_control, plans, policies, quarantine, records, releases, scopes, session,
+    snapshots, start_plan, tokens,
 };
-use super::{openapi, shared};
+use super::state::ApiState;
+use super::{openapi, response_cache};
 use crate::dashboard;
 
 /// Every route of the API. Each is declared next to its handler.
 pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let resources = [
-        seed::routes(),
+        compat::routes(),
         plans::routes(),
         events::routes(),
-        steering::routes(),
+        plan_control::routes(),
         edit::routes(),
-        begin::routes(),
+        start_plan::routes(),
         nodes::routes(),
         cluster::routes(),
         members::routes(),
@@ -146,7 +146,7 @@ async fn dispatch(api: Arc<ApiState>, route: &Route, request: Request) -> Handle
         reason,
         request: None,
     };
-    shared::handle(route, call, body).await
+    response_cache::handle(route, call, body).await
 }
 
 fn authorize(principal: &Principal, needed: Role) -> Result<(), Problem> {

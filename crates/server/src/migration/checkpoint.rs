@@ -16,7 +16,7 @@ use aegis_updates_core::state_machine::apply::apply_first_of_term;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::Position;
 use aegis_updates_core::state_machine::table::Stored;
-use aegis_updates_core::state_machine::{image, table};
+use aegis_updates_core::state_machine::{persistence, table};
 use aegis_updates_raft::application::{Applied, Column, Payload, Row};
 use aegis_updates_raft::member::{Member, WriteError};
 use serde::{Deserialize, Serialize};
@@ -69,7 +69,7 @@ pub async fn propose(
     };
     let checkpoint = Checkpoint {
         index: state.head.applied,
-        state: encode(image::all_rows(state)?),
+        state: encode(persistence::all_rows(state)?),
         journal_from,
         journal: encode(journal),
     };
@@ -89,20 +89,22 @@ pub fn apply(state: &mut State, position: Position, payload: &[u8]) -> Result<Ap
     let decode =
         |(key, value): &(Base64, Base64)| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
     let row = |column, key, value| Row { column, key, value };
-    let unwritten = image::take_changed_rows(state)?
+    let unwritten = persistence::take_changed_rows(state)?
         .into_iter()
         .map(|(key, _)| key);
-    let stored = image::all_rows(state)?.into_iter().map(|(key, _)| key);
+    let stored = persistence::all_rows(state)?
+        .into_iter()
+        .map(|(key, _)| key);
     let mut rows: Vec<Row> = unwritten
         .chain(stored)
         .map(|key| row(Column::Application, key, None))
         .collect();
 
-    *state = image::restore(checkpoint.state.iter().map(decode))?;
+    *state = persistence::restore(checkpoint.state.iter().map(decode))?;
     state.head.migrated_at = None;
     apply_first_of_term(state, position);
 
-    let adopted = image::all_rows(state)?.into_iter();
+    let adopted = persistence::all_rows(state)?.into_iter();
     rows.extend(adopted.map(|(key, value)| row(Column::Application, key, Some(value))));
     let journal = checkpoint.journal.iter().map(decode);
     rows.extend(journal.map(|(key, value)| row(Column::Journal, key, Some(value))));

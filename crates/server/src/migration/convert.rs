@@ -3,11 +3,11 @@
 //! Each document is read as a JSON value, edited where the names differ, and then parsed as the
 //! current type. A field that is new in format 2 gets its serde default.
 
-use aegis_updates_core::base::packed;
+use aegis_updates_core::base::msgpack;
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::host_machine::Ledger;
 use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::Submission;
 use aegis_updates_core::state_machine::table::{Stored, decode};
@@ -56,7 +56,7 @@ pub fn state(rows: Vec<Stored>) -> Result<Option<Vec<Stored>>, String> {
     }
     state.head.version = Cluster::SECOND;
     state.head.migrated_at = Some(state.head.applied);
-    image::all_rows(&state).map(Some)
+    persistence::all_rows(&state).map(Some)
 }
 
 fn add_row(state: &mut State, key: &str, mut row: Value) -> Result<(), String> {
@@ -98,7 +98,7 @@ fn add_row(state: &mut State, key: &str, mut row: Value) -> Result<(), String> {
 
 /// Parses the body of a format 1 log entry.
 pub fn parse_submission(body: &[u8]) -> Option<Submission> {
-    let mut entry: Value = packed::decode(body).ok()?;
+    let mut entry: Value = msgpack::decode(body).ok()?;
     edit(&mut entry, "/command", |command| {
         rename_variant(command, COMMANDS);
         edit(command, "/CreatePlan/strategy/deadlines", deadlines);

@@ -6,9 +6,9 @@
 
 pub mod host;
 
-pub mod form;
+pub mod bootstrap;
 
-pub mod end;
+pub mod cleanup;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -78,7 +78,7 @@ impl WorkDir {
 
 impl Drop for WorkDir {
     fn drop(&mut self) {
-        end::kill_processes_under(&self.path);
+        cleanup::kill_processes_under(&self.path);
         drop(self.directory.take());
     }
 }

@@ -1,5 +1,5 @@
 //! Harnesses that serve the HTTP API inside the test process, from a real member or from state held in memory.
 
-pub mod memory;
+pub mod fixtures;
 pub mod rig;
-pub mod scene;
+pub mod service;

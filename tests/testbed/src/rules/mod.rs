@@ -8,47 +8,47 @@
 //! against the `JournalState` before it. The simulation, its explorer and the chaos tests call
 //! these too, so all suites share one implementation.
 
-pub mod standing;
+pub mod journal_state;
 
-pub mod ended;
-pub mod i01;
-pub mod i02;
-pub mod i03;
-pub mod i04;
-pub mod i05;
-pub mod i07;
-pub mod i08;
-mod i09;
-pub mod i10;
-mod i11;
-pub mod i14;
-mod i16;
-pub mod i17;
-mod i18;
-pub mod i19;
-mod i20;
-mod i21;
-pub mod i22;
-pub mod i23;
+pub mod access_control;
+mod approvals;
+pub mod at_most_once;
+mod atomic_install;
+mod cache_invalidation;
+mod client_traffic;
+pub mod final_status;
+pub mod leader_last;
+mod liveness;
+pub mod max_unavailable;
+pub mod min_available;
+pub mod other_nodes_healthy;
+pub mod plan_outcome;
+mod point_of_no_return;
+pub mod quorum_loss;
+pub mod revoked_releases;
+pub mod single_generation;
+pub mod state_digest;
+pub mod verified_binaries;
+pub mod write_fence;
 
 #[cfg(test)]
-pub mod fabricated;
+pub mod fixtures;
 
 use aegis_updates_core::journal::fact::Fact;
-use standing::JournalState;
 
-use crate::tape::Trace;
+use self::journal_state::JournalState;
+use crate::trace::Trace;
 
 /// A check of one journal fact, given the preceding state and the term of the fact's entry.
 type FactRule = fn(&JournalState, u64, &Fact) -> Result<(), String>;
 
 const FACT_RULES: [(&str, FactRule); 6] = [
-    ("I1", i01::check_fact),
-    ("I3", i03::check_fact),
-    ("I4", i04::check_fact),
-    ("I7", i07::check_fact),
-    ("I8", i08::check_fact),
-    ("I17", i17::check_fact),
+    ("I1", min_available::check_fact),
+    ("I3", other_nodes_healthy::check_fact),
+    ("I4", leader_last::check_fact),
+    ("I7", single_generation::check_fact),
+    ("I8", at_most_once::check_fact),
+    ("I17", revoked_releases::check_fact),
 ];
 
 /// Returns the number of the first invariant that `fact` violates, with a message.
@@ -83,24 +83,24 @@ fn check_facts(trace: &Trace, rule: FactRule) -> Vec<String> {
 type Rule = fn(&Trace) -> Vec<String>;
 
 const RULES: [(&str, Rule); 18] = [
-    ("I1", i01::check),
-    ("I2", i02::check),
-    ("I3", i03::check),
-    ("I4", i04::check),
-    ("I5", i05::check),
-    ("I7", i07::check),
-    ("I8", i08::check),
-    ("I9", i09::check),
-    ("I10", i10::check),
-    ("I11", i11::check),
-    ("I16", i16::check),
-    ("I17", i17::check),
-    ("I18", i18::check),
-    ("I19", i19::check),
-    ("I20", i20::check),
-    ("I21", i21::check),
-    ("I22", i22::check),
-    ("I23", i23::check),
+    ("I1", min_available::check),
+    ("I2", max_unavailable::check),
+    ("I3", other_nodes_healthy::check),
+    ("I4", leader_last::check),
+    ("I5", verified_binaries::check),
+    ("I7", single_generation::check),
+    ("I8", at_most_once::check),
+    ("I9", atomic_install::check),
+    ("I10", final_status::check),
+    ("I11", liveness::check),
+    ("I16", approvals::check),
+    ("I17", revoked_releases::check),
+    ("I18", client_traffic::check),
+    ("I19", write_fence::check),
+    ("I20", cache_invalidation::check),
+    ("I21", point_of_no_return::check),
+    ("I22", quorum_loss::check),
+    ("I23", access_control::check),
 ];
 
 /// Runs every rule and returns each invariant's number with its violations.

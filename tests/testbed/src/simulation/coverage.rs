@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use aegis_updates_core::plans::{plan, progress};
-use aegis_updates_core::state_machine::standing;
+use aegis_updates_core::state_machine::scope_status;
 
 use super::faults::Fault;
-use super::met::REQUIRED_SITUATIONS;
+use super::situations::REQUIRED_SITUATIONS;
 
 /// Each kind of fault must occur this many times per `FAULTS_MIN_SEEDS` seeds.
 const FAULTS_MIN: u64 = 200;
@@ -113,7 +113,7 @@ impl Coverage {
         all
     }
 
-    /// Formats the summary line for the results table of `cargo xtask nets`.
+    /// Formats the summary line for the results table of `cargo xtask suites`.
     pub fn summary_line(&self, violations: usize, seconds: u64) -> String {
         let joined = |counts: Vec<(String, u64)>| {
             let one = |(name, count): (String, u64)| format!("{}={count}", name.replace(' ', "-"));
@@ -137,8 +137,8 @@ impl Coverage {
             joined(faults.collect()),
             covered(plan::EDGES, &self.plan_edges),
             covered(progress::EDGES, &self.node_edges),
-            covered(standing::EDGES, &self.scope_edges),
-            covered(standing::PRODUCT, &self.scope_edges),
+            covered(scope_status::EDGES, &self.scope_edges),
+            covered(scope_status::PRODUCT, &self.scope_edges),
             self.situations().filter(|(_, seeds)| *seeds > 0).count(),
             REQUIRED_SITUATIONS.len(),
             self.entries,
@@ -156,7 +156,7 @@ impl Coverage {
         FAULTS_MIN * self.seeds / FAULTS_MIN_SEEDS
     }
 
-    /// Describes the coverage minimums, for the results table of `cargo xtask nets`.
+    /// Describes the coverage minimums, for the results table of `cargo xtask suites`.
     pub fn describe_minimums(&self) -> String {
         format!(
             "at least: every kind of fault {} times, every edge once, every situation in {SITUATION_SEEDS_MIN} seeds, {COMPLETED_PERCENT_MIN} % Completed, {ROLLED_BACK_PERCENT_MIN} % RolledBack",
@@ -179,8 +179,12 @@ impl Coverage {
         lacking.extend(missing.map(|fault| format!("fault {}: never", fault.name())));
         lacking.extend(uncovered_edges("plan", plan::EDGES, &self.plan_edges));
         lacking.extend(uncovered_edges("node", progress::EDGES, &self.node_edges));
-        lacking.extend(uncovered_edges("scope", standing::EDGES, &self.scope_edges));
-        let standings = uncovered_edges("scope", standing::PRODUCT, &self.scope_edges);
+        lacking.extend(uncovered_edges(
+            "scope",
+            scope_status::EDGES,
+            &self.scope_edges,
+        ));
+        let standings = uncovered_edges("scope", scope_status::PRODUCT, &self.scope_edges);
         if standings.len() > SCOPE_EDGES_MISSED_MAX {
             lacking.extend(standings);
         }

@@ -3,13 +3,13 @@
 //! `world` holds the members, hosts and clients, `faults` disturbs them, and `oracle` checks every step against the
 //! `invariants`. The `simulation`, `fuzz` and `cluster` tests share it.
 
+pub mod config;
 pub mod coverage;
 pub mod faults;
 pub mod invariants;
-pub mod met;
 pub mod oracle;
 pub mod random;
-pub mod setting;
+pub mod situations;
 pub mod trace;
 pub mod world;
 

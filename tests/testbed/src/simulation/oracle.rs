@@ -14,21 +14,21 @@ use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::state_machine::apply::{
     Outcome, apply, apply_first_of_term, apply_membership,
 };
-use aegis_updates_core::state_machine::check::{Violation as Found, check};
 use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, Grant, Purpose};
+use aegis_updates_core::state_machine::invariants::{Violation as Found, check};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::Position;
 
 use super::coverage::Coverage;
 use super::invariants;
-use super::invariants::orders::CommandHistory;
+use super::invariants::command_history::CommandHistory;
 use super::invariants::scopes;
 use super::invariants::scopes::ScopeSample;
 use super::trace::Trace;
+use super::world::ground_truth::GroundTruth;
 use super::world::log::{Entry, Payload};
-use super::world::truth::GroundTruth;
-use crate::rules::{i02, i08, i14};
+use crate::rules::{at_most_once, max_unavailable, state_digest};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
@@ -230,7 +230,8 @@ impl Oracle {
         }
         let nodes = self.state.nodes.iter();
         let nodes = nodes.map(|(name, node)| (name, node.generation));
-        if let Err(detail) = i08::check_generations_increase(&mut self.generations, nodes) {
+        if let Err(detail) = at_most_once::check_generations_increase(&mut self.generations, nodes)
+        {
             self.record_violation("I8", detail);
         }
         if !(matches!(command, Command::Tick(_)) && facts.is_empty()) {
@@ -319,7 +320,8 @@ impl Oracle {
             }
             Ok(digest) => {
                 let known = *self.digests.entry(index).or_insert(digest);
-                if let Err(detail) = i14::check_digests_match(member, index, known, digest) {
+                if let Err(detail) = state_digest::check_digests_match(member, index, known, digest)
+                {
                     self.record_violation("I14", detail);
                 }
             }
@@ -328,14 +330,14 @@ impl Oracle {
 
     /// Checks I2: plans never had more than `allowed` serving nodes down at once.
     pub fn check_disruption_budget(&mut self, truth: &GroundTruth, allowed: usize) {
-        if let Err(detail) = i02::check_down_count(&truth.peak_down, allowed) {
+        if let Err(detail) = max_unavailable::check_down_count(&truth.peak_down, allowed) {
             self.record_violation("I2", detail);
         }
     }
 
     /// Checks I22 for a permit, given how long ago a quorum last acknowledged the leader.
     pub fn check_permit_quorum(&mut self, quorum_age_ms: u64) {
-        if let Err(detail) = invariants::i22::check_quorum_ack_age(quorum_age_ms) {
+        if let Err(detail) = invariants::outage_tolerance::check_quorum_ack_age(quorum_age_ms) {
             self.record_violation("I22", detail);
         }
     }

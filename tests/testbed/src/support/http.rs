@@ -7,7 +7,7 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use serde_json::Value;
 
-use crate::wire::Connection;
+use crate::http_client::Connection;
 
 /// Longer than any response that a test waits for deliberately.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);

@@ -6,7 +6,7 @@ use aegis_updates_testbed::support::http;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 
-use crate::world::{Fixture, failures, load_for, three_fake_daemons};
+use crate::fixture::{Fixture, failures, load_for, three_fake_daemons};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn daemon_death_does_not_change_rotation() {

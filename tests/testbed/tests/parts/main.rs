@@ -2,7 +2,7 @@
 //! reference nodes but no daemons: the tests perform updates themselves, correctly and incorrectly,
 //! with signals and fake readiness endpoints.
 
-mod world;
+mod fixture;
 
 mod balancer;
 mod observer;

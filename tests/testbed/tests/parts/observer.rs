@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
-use aegis_updates_testbed::record::{Health, Observations};
+use aegis_updates_testbed::observations::{Health, Observations};
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 
-use crate::world::Fixture;
+use crate::fixture::Fixture;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_starts_exits_digests_and_health() {

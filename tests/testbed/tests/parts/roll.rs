@@ -3,18 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_testbed::act::{self, Expected, ScenarioResult, UpdateOrder};
 use aegis_updates_testbed::balancer::{Balancer, EventKind};
 use aegis_updates_testbed::load::Load;
+use aegis_updates_testbed::node_updates::StepFact;
+use aegis_updates_testbed::observations::Health;
 use aegis_updates_testbed::observer::Observer;
-use aegis_updates_testbed::passes::StepFact;
 use aegis_updates_testbed::read_back::read_back;
-use aegis_updates_testbed::record::Health;
+use aegis_updates_testbed::scenario_result::{Expected, ScenarioResult, UpdateOrder};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, Node};
 use aegis_updates_testbed::support::wait::wait_until;
-use aegis_updates_testbed::{report, verdict};
+use aegis_updates_testbed::{report, scenario_result, verdict};
 
-use crate::world::{FakeDaemon, Fixture, failures, load_config, three_fake_daemons};
+use crate::fixture::{FakeDaemon, Fixture, failures, load_config, three_fake_daemons};
 
 /// Updates every node to the new release. Each node is drained first only if `drained` is set.
 async fn roll(world: &Fixture, drained: bool) -> ScenarioResult {
@@ -148,7 +148,7 @@ async fn wait_for_version(observer: &Observer, name: &str, version: &str) {
 
 fn expected(world: &Fixture) -> Expected {
     let names: Vec<String> = world.setups.iter().map(|place| place.id.clone()).collect();
-    let database = act::ExpectedDatabase {
+    let database = scenario_result::ExpectedDatabase {
         digest: world.new.sha256.clone(),
         version: world.new.version.clone(),
         starts: 1,
@@ -163,7 +163,7 @@ fn expected(world: &Fixture) -> Expected {
         updated_nodes: names.into_iter().collect(),
         order: UpdateOrder::LeaderLast,
         max_unavailable: 1,
-        failures: act::FailurePolicy::Forbidden,
+        failures: scenario_result::FailurePolicy::Forbidden,
         requests_min: 100,
         writes_min: 50,
         rate_min_per_s: 150.0,

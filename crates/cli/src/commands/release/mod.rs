@@ -1,7 +1,7 @@
 //! The `release` commands for operators: trust a repository, and list, upload, import and
 //! quarantine releases. The commands for publishers are in `sign`.
 
-mod one;
+mod inspect;
 
 use std::path::PathBuf;
 
@@ -11,17 +11,17 @@ use aegis_updates_api::releases::{
     ImportMetadata, Quarantine, Quarantined, Release, Releases, TrustRepository, Upload,
 };
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::journal::words::describe_schedule;
+use aegis_updates_core::journal::messages::describe_schedule;
 use aegis_updates_core::plans::version;
 use aegis_updates_core::releases::platform;
-use aegis_updates_host::trust::carried;
+use aegis_updates_host::trust::offline;
 use clap::Subcommand;
 use semver::Version;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::sent;
 use super::sign::{PublisherVerb, check_binary_or_archive, run_publisher_command};
+use super::upload;
 use crate::exit::{Exit, Failure};
 use crate::output::term::{data, note};
 use crate::output::{Column, columns, confirm};
@@ -129,9 +129,9 @@ const QUARANTINED: &[Column<Quarantined>] = columns![Quarantined:
 pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> CommandResult {
     let client = &session.client;
     match verb {
-        ReleaseVerb::Show { version } => return one::show(session, &version).await,
+        ReleaseVerb::Show { version } => return inspect::show(session, &version).await,
         ReleaseVerb::Verify { version, rebuilt } => {
-            return one::verify(session, &version, rebuilt.as_deref()).await;
+            return inspect::verify(session, &version, rebuilt.as_deref()).await;
         }
         ReleaseVerb::Upload { version, file } => upload(session, &version, file).await?,
         ReleaseVerb::Archive(verb) => archive(session, verb).await?,
@@ -186,7 +186,7 @@ async fn archive(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
             version,
             out,
         } => {
-            let packed = carried::pack(&directory, &version, &out).await;
+            let packed = offline::pack(&directory, &version, &out).await;
             packed.map_err(Failure::usage)?;
             let out = out.display();
             note!(
@@ -229,7 +229,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
 
 async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), Failure> {
     check_binary_or_archive(&file).map_err(Failure::usage)?;
-    sent::upload_and_record(session, file, version).await?;
+    upload::upload_and_record(session, file, version).await?;
     let known: Releases = session.client.get("/releases").await?;
     let is_signed =
         |release: &api::releases::Release| release.version == version.trim_start_matches('v');
@@ -258,7 +258,7 @@ fn trust_request(
         let what = "is not a repository root; use the repository's metadata/1.root.json";
         return Err(format!("{} {what}", root.display()));
     }
-    let files = copy.map(|copy| carried::metadata(&copy)).transpose()?;
+    let files = copy.map(|copy| offline::metadata(&copy)).transpose()?;
     Ok(TrustRepository {
         url,
         product,
@@ -270,7 +270,7 @@ fn trust_request(
 /// Imports a repository's metadata from a local copy, and uploads the newest release that can be
 /// rolled. Manual and automatic rolls of that release then need no web server.
 async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
-    let files = carried::metadata(&copy).map_err(Failure::usage)?;
+    let files = offline::metadata(&copy).map_err(Failure::usage)?;
     let body = ImportMetadata { files };
     let api::WriteOutcome { changed } = session.client.post("/releases", &body).await?;
     let known: Releases = session.client.get("/releases").await?;
@@ -290,12 +290,12 @@ async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
     };
     // An export contains only one release's files, so prefer a release that is in the copy. If
     // there is none, the upload reports what is missing.
-    let available = carried::files(&copy).map_err(Failure::usage)?;
+    let available = offline::files(&copy).map_err(Failure::usage)?;
     let newest = rollable
         .find(|release| available.contains(&release.file_sha256))
         .unwrap_or(newest);
     let version = &newest.version;
-    sent::upload_file(session, copy, version).await?;
+    upload::upload_file(session, copy, version).await?;
     note!("uploaded {version}; to roll it, run `aegis-updates roll {version}`");
     Ok(())
 }

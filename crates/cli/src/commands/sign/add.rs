@@ -7,7 +7,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_api::when::Moment;
+use aegis_updates_api::timestamp::Moment;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::version;
 use aegis_updates_core::releases::certificate::Certificate;
@@ -16,8 +16,8 @@ use aegis_updates_core::releases::platform;
 use aegis_updates_core::releases::provenance::Provenance;
 use aegis_updates_host::binary::archive;
 use aegis_updates_host::binary::archive::SelectionError;
+use aegis_updates_host::trust::editor::LocalRepository;
 use aegis_updates_host::trust::keys::digest;
-use aegis_updates_host::trust::make::LocalRepository;
 use clap::Args;
 use semver::Version;
 use serde_json::Value;

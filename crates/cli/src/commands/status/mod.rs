@@ -14,7 +14,7 @@ use aegis_updates_api::plans::Explanation;
 use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::decision::waiting::{Help, Wait, WaitKind};
+use aegis_updates_core::decision::wait_reasons::{Help, Wait, WaitKind};
 
 use super::compat;
 use crate::args::Format;

@@ -1,10 +1,10 @@
 //! Tests of the explanations and suggested commands that `explain` gives an operator.
 
-use super::table::{Fixture, name};
+use super::fixture::{Fixture, name};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::decision::attention::explain;
-use crate::decision::waiting::{Wait, WaitKind};
+use crate::decision::wait_reasons::{Wait, WaitKind};
 use crate::fleet::view::Liveness;
 use crate::plans::plan::{Direction, Status};
 use crate::plans::progress::{self, Step};

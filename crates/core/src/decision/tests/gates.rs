@@ -1,7 +1,7 @@
 //! Tests that each safety check (gate) of an update or a rollback blocks a grant under its own
 //! condition.
 
-use super::table::{Fixture, name};
+use super::fixture::{Fixture, name};
 use crate::base::duration::Millis;
 use crate::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX};
 use crate::fleet::view::{Host, Liveness};

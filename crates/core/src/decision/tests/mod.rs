@@ -1,23 +1,23 @@
 //! Unit tests of single decisions. `fixture` builds a healthy cluster, and each test changes one
 //! condition. The simulation tests cover sequences of decisions.
 
-mod table;
+mod fixture;
 
 mod permit;
 
 mod attention;
 mod gates;
 
-mod late;
+mod deadlines;
 
 mod order;
 
-mod put_back;
+mod revert;
 
 mod quorum;
 
 mod waits;
 
-mod authority;
+mod ca_rotation;
 
-mod unattended;
+mod automatic;

@@ -1,7 +1,7 @@
 //! Tests of node order, leadership transfer and grant renewal. Unhealthy nodes go first, then
 //! followers, and the leader's node goes last after a transfer.
 
-use super::table::{Fixture, name};
+use super::fixture::{Fixture, name};
 use crate::base::ids::MemberId;
 use crate::base::limits::GRANT_AGE_MAX;
 use crate::fleet::intent::{Permit, PermitKind};

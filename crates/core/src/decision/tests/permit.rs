@@ -1,6 +1,6 @@
 //! Tests of the checks that the leader repeats when a host requests a permit for a disruptive step.
 
-use super::table::{Fixture, name};
+use super::fixture::{Fixture, name};
 use crate::base::limits::CACHE_BARRIER_MAX;
 use crate::decision::permit::{cache_barrier, check_permit};
 use crate::fleet::intent::{Permit, PermitKind};

@@ -1,6 +1,6 @@
 //! Tests of database quorum loss, and of nodes that stay unhealthy or unreachable.
 
-use super::table::{Fixture, GRACE_MS, name};
+use super::fixture::{Fixture, GRACE_MS, name};
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
 use crate::plans::plan::{Direction, Scope, Status};

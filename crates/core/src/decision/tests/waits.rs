@@ -1,8 +1,8 @@
 //! Tests that a waiting plan reports the reason, the time left and the commands that would help.
 
-use super::table::Fixture;
+use super::fixture::Fixture;
 use crate::base::ids::PlanId;
-use crate::decision::waiting::{Wait, gates};
+use crate::decision::wait_reasons::{Wait, gates};
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::{Direction, Status};
 use crate::plans::progress;

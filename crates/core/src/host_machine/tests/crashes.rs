@@ -1,7 +1,7 @@
 //! Tests daemon crashes and reboots. After a crash before or after any effect, the work resumes at
 //! the same step, and no step takes effect twice.
 
-use super::rig::{CrashPoint, Harness, new, old, rollback, stage, update};
+use super::harness::{CrashPoint, Harness, new, old, rollback, stage, update};
 use crate::fleet::intent::PermitKind;
 use crate::fleet::observation::{IntentResult, Notice};
 use crate::host_machine::Effect;

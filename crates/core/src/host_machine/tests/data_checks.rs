@@ -1,6 +1,6 @@
 //! The order of the data effects, and what a node with missing data may do.
 
-use super::rig::{Harness, rollback, stage, update};
+use super::harness::{Harness, rollback, stage, update};
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::IntentResult;
 use crate::host_machine::{Failure, FailureKind, Input};

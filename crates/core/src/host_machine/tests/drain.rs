@@ -1,6 +1,6 @@
 //! Tests an operator's drain, which keeps a node out of rotation during host maintenance.
 
-use super::rig::{Harness, old};
+use super::harness::{Harness, old};
 use crate::base::digest::Digest;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::{IntentResult, Notice, Report};

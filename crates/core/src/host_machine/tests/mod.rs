@@ -3,35 +3,35 @@
 //! `harness` models the database, the disk and the Raft log around one host. Every other file tests
 //! one feature against it. Time advances only when a test advances it.
 
-mod rig;
+mod harness;
 
-mod rolls;
+mod update;
 
 mod permits;
 
-mod looks;
+mod probes;
 
-mod waits;
+mod timeouts;
 
 mod restart;
 
-mod restless;
+mod crash_loop;
 
-mod proof;
+mod verify;
 
-mod putting_back;
+mod revert;
 
 mod crashes;
 
-mod alone;
+mod isolation;
 
-mod data;
 mod data_checks;
+mod data_loss;
 
 mod drain;
 
-mod storms;
+mod random_faults;
 
 mod reports;
 
-mod put_back_copy;
+mod stale_ledger;

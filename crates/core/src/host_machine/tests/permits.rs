@@ -1,7 +1,7 @@
 //! Tests permits that are rejected, expire or arrive late, and generations that supersede each
 //! other.
 
-use super::rig::{Harness, new, old, rollback, stage, update};
+use super::harness::{Harness, new, old, rollback, stage, update};
 use crate::base::limits::{PERMIT_LEASE, PERMIT_WAIT};
 use crate::fleet::intent::{Goal, PermitKind};
 use crate::fleet::observation::{IntentResult, Rejoin};

@@ -1,6 +1,6 @@
 //! Tests the report outbox: ordering, resending, dropping and debouncing.
 
-use super::rig::{Harness, new, old, stage, update};
+use super::harness::{Harness, new, old, stage, update};
 use crate::fleet::intent::{Goal, PermitKind};
 use crate::fleet::observation::{IntentResult, Notice, Observation, Report};
 use crate::host_machine::Input;

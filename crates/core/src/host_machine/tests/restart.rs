@@ -1,7 +1,7 @@
 //! Tests the swap and restart: binaries that are already installed or changed externally, probes of
 //! the old process, and restart plans.
 
-use super::rig::{Harness, new, old, rollback, update};
+use super::harness::{Harness, new, old, rollback, update};
 use crate::base::failure::Class;
 use crate::base::ids::PlanId;
 use crate::fleet::intent::{Goal, PermitKind};

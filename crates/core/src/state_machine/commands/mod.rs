@@ -19,25 +19,26 @@ use self::access::{advance_epoch, create_token, replace_admin, revoke_token, rot
 pub use self::cluster::form_cluster::Settings;
 pub use self::cluster::open_membership::Change;
 use self::cluster::{
-    advance_authority, change_settings, close_membership, drop_scope, fail_handoff, form_cluster,
-    invalidate_cache, join_cluster, keep_notified, keep_scope, move_node, open_membership,
-    open_term, raise_version, recover_cluster, replace_authority, tick,
+    advance_ca_rotation, change_settings, close_membership, drop_scope, form_cluster,
+    invalidate_cache, join_cluster, open_membership, open_term, put_scope, raise_version,
+    record_handoff_failure, record_notified, recover_cluster, start_ca_rotation, tick,
+    update_addresses,
 };
 pub use self::node::grant::Purpose;
 use self::node::{
-    accept_permit, arm_node, clear_drift, fail_node, give_up_node, grant, label_node, note_cut_off,
-    observe, release_slot, retry_node, revert_node, skip_node, undrain_node,
+    accept_permit, arm_node, clear_drift, fail_node, grant, handle_unreachable, label_node,
+    observe, record_unreachable, release_slot, retry_node, revert_node, skip_node, undrain_node,
 };
 use self::plan::{
-    approve_plan, cancel_plan, create_plan, edit_plan, execute_plan, hold_rolls, lose_quorum,
-    override_gate, pause_plan, release_hold, restore_backups, resume_plan, roll_back_plan,
+    approve_plan, cancel_plan, create_plan, edit_plan, execute_plan, hold_rolls, override_gate,
+    pause_plan, record_quorum_loss, release_hold, restore_backups, resume_plan, roll_back_plan,
 };
 use self::release::{
-    keep_metadata, keep_upload, leave_revoked, lift_quarantine, quarantine_release, roll_newest,
-    schedule_rolls, trust_repository,
+    lift_quarantine, quarantine_release, record_upload, roll_back_revoked, roll_newest,
+    schedule_rolls, trust_repository, update_metadata,
 };
 use self::snapshot::{
-    abort_snapshot, approve_snapshot, note_backup, propose_snapshot, prune_journal, restore_records,
+    abort_snapshot, approve_snapshot, propose_snapshot, prune_journal, record_backup, restore_state,
 };
 use super::apply::Context;
 use super::refusal::Refusal;
@@ -158,45 +159,45 @@ commands! {
     close_membership::CloseMembership,
     raise_version::RaiseVersion,
     change_settings::ChangeSettings,
-    replace_authority::StartCaRotation as "ReplaceAuthority",
-    advance_authority::AdvanceCaRotation as "AdvanceAuthority",
+    start_ca_rotation::StartCaRotation as "ReplaceAuthority",
+    advance_ca_rotation::AdvanceCaRotation as "AdvanceAuthority",
     trust_repository::TrustRepository,
-    keep_metadata::UpdateMetadata as "KeepMetadata",
-    keep_upload::RecordUpload as "KeepUpload",
+    update_metadata::UpdateMetadata as "KeepMetadata",
+    record_upload::RecordUpload as "KeepUpload",
     quarantine_release::QuarantineRelease,
     lift_quarantine::LiftQuarantine,
     schedule_rolls::ScheduleRolls,
     invalidate_cache::InvalidateCache,
     propose_snapshot::ProposeSnapshot,
     approve_snapshot::ApproveSnapshot,
-    note_backup::RecordBackup as "NoteBackup",
+    record_backup::RecordBackup as "NoteBackup",
     abort_snapshot::AbortSnapshot,
     prune_journal::PruneJournal,
-    restore_records::RestoreState as "RestoreRecords",
+    restore_state::RestoreState as "RestoreRecords",
     replace_admin::ReplaceAdmin,
     advance_epoch::AdvanceEpoch,
     hold_rolls::HoldRolls,
     release_hold::ReleaseHold,
-    keep_scope::PutScope as "KeepScope",
+    put_scope::PutScope as "KeepScope",
     drop_scope::DropScope,
     roll_newest::RollNewest,
-    leave_revoked::RollBackRevoked as "LeaveRevoked",
-    keep_notified::RecordNotified as "KeepNotified",
+    roll_back_revoked::RollBackRevoked as "LeaveRevoked",
+    record_notified::RecordNotified as "KeepNotified",
     form_cluster::FormCluster,
     join_cluster::JoinCluster,
     recover_cluster::RecoverCluster,
-    move_node::UpdateAddresses as "MoveNode",
+    update_addresses::UpdateAddresses as "MoveNode",
     observe::Observe,
     accept_permit::AcceptPermit,
     open_term::OpenTerm,
     tick::Tick,
     grant::Grant,
     revert_node::RevertNode,
-    fail_handoff::RecordHandoffFailure as "FailHandoff",
+    record_handoff_failure::RecordHandoffFailure as "FailHandoff",
     fail_node::FailNode,
-    give_up_node::HandleUnreachable as "GiveUpNode",
-    note_cut_off::RecordUnreachable as "NoteCutOff",
-    lose_quorum::RecordQuorumLoss as "LoseQuorum",
+    handle_unreachable::HandleUnreachable as "GiveUpNode",
+    record_unreachable::RecordUnreachable as "NoteCutOff",
+    record_quorum_loss::RecordQuorumLoss as "LoseQuorum",
 }
 
 impl Apply for Command {

@@ -4,17 +4,16 @@
 //! rules are level-triggered: they read the current state, not the command, so it does not matter
 //! which command made them true.
 
-mod ending;
+mod completion;
 
-pub use ending::needs_rollback;
-use ending::{end_if_finished, node_in_progress};
-
+pub use self::completion::needs_rollback;
+use self::completion::{end_if_finished, node_in_progress};
 use super::apply::Context;
 use super::commands::access::replace_admin;
-use super::edges::{begin_automatic_rollback, mark_failed, transition_node, transition_plan};
 use super::refusal::Refusal;
 use super::state::State;
-use super::{data_checks, preconditions, preference, quarantine, snapshots};
+use super::transitions::{begin_automatic_rollback, mark_failed, transition_node, transition_plan};
+use super::{data_checks, preconditions, quarantine, rollback_preference, snapshots};
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
@@ -99,7 +98,7 @@ fn stop_if_quarantined(
     if is_untouched(state, plan) {
         return transition_plan(state, context, plan.id, |plan| plan.fail(why));
     }
-    if preference::is_manual(state, plan) {
+    if rollback_preference::is_manual(state, plan) {
         return pause(state, context, plan.id, why);
     }
     let turn = RollbackCause {

@@ -18,11 +18,11 @@ use crate::plans::plan::{Direction, Scope, Status};
 use crate::plans::progress;
 use crate::plans::strategy::Strategy;
 use crate::state_machine::apply::{apply, apply_first_of_term, apply_membership};
-use crate::state_machine::check::{Violation, check};
 use crate::state_machine::commands::{
     CancelPlan, ClearDrift, Command, CreateToken, FailNode, OpenTerm, PausePlan, Purpose,
     RevokeToken, RollBackPlan, SkipNode, Tick,
 };
+use crate::state_machine::invariants::{Violation, check};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, Request};
 use crate::state_machine::submission::{Position, RequestKey, Submission};

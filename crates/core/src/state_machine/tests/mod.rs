@@ -6,7 +6,7 @@
 
 mod approvals;
 mod canary;
-mod data;
+mod data_loss;
 mod drain;
 mod edits;
 mod hard_fork;
@@ -20,30 +20,30 @@ mod permits;
 #[cfg(test)]
 mod preconditions;
 
-mod preference;
 mod quarantine;
+mod rollback_preference;
 
 mod reports;
 
-mod requests;
+mod plan_validation;
 mod restart;
 
 mod snapshots;
 
-mod standing;
+mod scope_status;
 
-mod steering;
+mod plan_commands;
 
 #[cfg(test)]
-mod large;
+mod large_cluster;
 mod leader;
 
 mod members;
 
-mod authority;
+mod ca_rotation;
 
 mod entries;
 
-mod told;
+mod journal_text;
 
 mod window;

@@ -14,7 +14,7 @@ use crate::state_machine::commands::{
     AbortSnapshot, AdvanceEpoch, ApproveSnapshot, ChangeSettings, Command, InvalidateCache,
     ProposeSnapshot, PruneJournal, Tick,
 };
-use crate::state_machine::records::digest as records;
+use crate::state_machine::managed_state::digest as records;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::snapshots::{begun_at, fence};
 use crate::state_machine::state::Reply;

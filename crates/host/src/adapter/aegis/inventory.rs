@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::Aegis;
 use crate::adapter::json_summary::{Summary, Unordered};
-use crate::adapter::{Error, REPLICATED_MODEL, call, json_summary};
+use crate::adapter::{Error, REPLICATED_MODEL, json_summary, request};
 use crate::inventory::{Count, Inventory, Items};
 
 /// A count can wait for a lock while the server saves a large model.
@@ -91,7 +91,7 @@ impl Aegis {
     pub async fn accepts_replication(&self) -> bool {
         let url = self.url(&self.settings.address, TABLES);
         let request = with_count_options(self.client.get(&url));
-        let response = call::send(request, &url).await;
+        let response = request::send(request, &url).await;
         self.scheme == "http" && response.is_ok_and(|response| response.status.is_success())
     }
 

@@ -20,8 +20,8 @@ use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::call::{self, BufferedResponse};
-use super::{Error, HealthSample, Peer, PeerView, RejoinEvidence};
+use super::request::BufferedResponse;
+use super::{Error, HealthSample, Peer, PeerView, RejoinEvidence, request};
 
 /// The server's error message if an encrypted backup is requested but it has no key.
 const NO_KEY: &str = "AEGIS_ENCRYPTION_KEY environment variable not set";
@@ -111,7 +111,7 @@ impl Aegis {
             });
         }
         Ok(Self {
-            client: call::client(settings.timeout, trust)?,
+            client: request::client(settings.timeout, trust)?,
             scheme: if settings.authority.is_some() {
                 "https"
             } else {
@@ -259,7 +259,7 @@ impl Aegis {
                 Some(token) => request.bearer_auth(token.reveal()),
                 None => request,
             };
-            call::send(request, &url)
+            request::send(request, &url)
         };
         let Some(credentials) = &self.credentials else {
             return request(None).await;
@@ -279,7 +279,7 @@ impl Aegis {
     async fn log_in(&self, address: &str, credentials: &Credentials) -> Result<Secret, Error> {
         let url = self.url(address, "/api/v1/auth/login");
         let body = json!({ "username": credentials.username, "password": credentials.password });
-        let response = call::send(self.client.post(&url).json(&body), &url).await?;
+        let response = request::send(self.client.post(&url).json(&body), &url).await?;
         if !response.status.is_success() {
             return Err(Error::LoginRefused {
                 url,
@@ -304,7 +304,7 @@ impl Aegis {
 
 /// Checks an Aegis `/health` URL, which needs no login.
 pub async fn check_health(client: &Client, url: &str) -> HealthSample {
-    let response = match call::send(client.get(url), url).await {
+    let response = match request::send(client.get(url), url).await {
         Ok(response) => response,
         Err(error) => return HealthSample::unhealthy(error.to_string()),
     };

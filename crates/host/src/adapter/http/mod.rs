@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::counter::Counter;
-use super::call::{self, BufferedResponse};
-use super::{Error, Flush, HealthSample};
+use super::request::BufferedResponse;
+use super::{Error, Flush, HealthSample, request};
 use crate::inventory::{Count, Inventory};
 
 /// A URL to call, and the status codes that indicate success.
@@ -87,7 +87,7 @@ impl Http {
         for (model, counter) in &settings.inventory {
             counter.check(model)?;
         }
-        let client = call::client(settings.timeout, TlsTrust::NoCertificates)?;
+        let client = request::client(settings.timeout, TlsTrust::NoCertificates)?;
         Ok(Self { settings, client })
     }
 
@@ -209,7 +209,7 @@ impl Http {
     ) -> Result<BufferedResponse, Error> {
         let request = self.client.request(endpoint.method()?, &endpoint.url);
         let url = redact_url(&endpoint.url);
-        let response = call::send(request.timeout(timeout), &url).await?;
+        let response = request::send(request.timeout(timeout), &url).await?;
         if endpoint.statuses.contains(&response.status.as_u16()) {
             return Ok(response);
         }

@@ -4,9 +4,9 @@
 //! create a file, so a malicious entry name has no effect. `extract` unpacks whole archives.
 
 pub mod extract;
+pub mod release_dirs;
 #[cfg(test)]
 mod tests;
-pub mod unpacked;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek as _, SeekFrom, Write};

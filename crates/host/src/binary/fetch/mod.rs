@@ -1,10 +1,10 @@
 //! Obtains a release: from its origin, from another member or from an upload.
 
+pub mod checksums;
 pub mod download;
+pub mod fetch_config;
+pub mod fetch_error;
 pub mod origin;
-pub mod reach;
-pub mod shared;
+pub mod peer_fetch;
 pub mod source;
-pub mod sums;
-pub mod trouble;
 pub mod upload;

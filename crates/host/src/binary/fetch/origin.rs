@@ -9,7 +9,7 @@ use std::time::Duration;
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::plans::origins::{NotAllowed, Origins, same_origin, upload_node};
-use aegis_updates_http_client as outgoing;
+use aegis_updates_http_client as http_client;
 use aegis_updates_http_client::TlsTrust;
 use futures_util::future::BoxFuture;
 use hyper::body::Bytes;
@@ -20,9 +20,9 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, timeout};
 use url::Url;
 
-use super::reach::{FetchConfig, Proxies, ScopedHeader, headers_for};
+use super::fetch_config::{FetchConfig, Proxies, ScopedHeader, headers_for};
+use super::fetch_error::{FetchError, endpoint_name};
 use super::source::{ArtifactSource, ByteCounter, FROM_ORIGIN, Transfer};
-use super::trouble::{FetchError, endpoint_name};
 use crate::binary::Error;
 use crate::files::at;
 
@@ -72,7 +72,7 @@ impl Client {
     ) -> Result<Self, Error> {
         let proxies = reach.proxies(|name| std::env::var(name).ok());
         let build = |trust| {
-            let builder = outgoing::builder(trust)
+            let builder = http_client::builder(trust)
                 .redirect(Policy::none())
                 .connect_timeout(connect_timeout);
             Ok::<_, Error>(proxies.apply(builder)?.build())
@@ -86,7 +86,7 @@ impl Client {
             url: "release downloads".to_owned(),
             doing: "create the HTTP client for",
             trouble: FetchError::Other {
-                why: outgoing::root_cause(&error),
+                why: http_client::root_cause(&error),
             },
         })?;
         Ok(Self {
@@ -273,7 +273,7 @@ impl Origin<'_> {
                 url: self.display_url.clone(),
                 doing: "read the response from",
                 trouble: FetchError::Other {
-                    why: outgoing::root_cause(&error),
+                    why: http_client::root_cause(&error),
                 },
             })?;
         }

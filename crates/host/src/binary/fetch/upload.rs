@@ -13,8 +13,8 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::download::download_from;
+use super::fetch_error::FetchError;
 use super::source::{ArtifactSource, ByteCounter, FROM_UPLOAD, Limits, Transfer};
-use super::trouble::FetchError;
 use crate::binary::{Error, require_space};
 
 const NAME: &str = "the uploaded file";

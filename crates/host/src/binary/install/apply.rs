@@ -15,12 +15,12 @@ use aegis_updates_fail_point::fail_point;
 use rustix::fs::OFlags;
 
 use super::{attributes, copy, start_lock};
-use crate::binary::archive::unpacked;
-use crate::binary::plain::{digest_at, io_at, open_plain, plain_identity};
+use crate::binary::archive::release_dirs;
+use crate::binary::plain_file::{digest_at, io_at, open_plain, plain_identity};
 use crate::binary::verify::{DigestCache, FileIdentity};
 use crate::binary::{Error, verify};
 use crate::install::Install;
-use crate::{boot, files};
+use crate::{boot_clock, files};
 
 /// A verified binary next to the install path, ready for `apply_binary`.
 ///
@@ -214,7 +214,7 @@ fn link_prepared(
     installed: Option<&File>,
     expected: &Digest,
 ) -> Result<(), Error> {
-    let root = unpacked::release_root(expected, install)?;
+    let root = release_dirs::release_root(expected, install)?;
     let path = install.program_of(&root);
     let program = File::open(&path).map_err(io_at("open", &path))?;
     if let Some(installed) = installed {
@@ -320,7 +320,7 @@ impl Prepared {
             _ => return Err(self.modified_error(&self.path)),
         }
         fail_point("swap.before");
-        if not_after_ms.is_some_and(|end| boot::now_ms() > end) {
+        if not_after_ms.is_some_and(|end| boot_clock::now_ms() > end) {
             return Err(Error::PermitExpired);
         }
         files::rename_durably(&self.path, replaced).map_err(Error::Applying)?;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::base::numbers::reached_by_majority;
+use aegis_updates_core::base::quorum_math::reached_by_majority;
 use tokio::time::Instant;
 
 use super::{SampleStore, samples_for_term};

@@ -19,7 +19,7 @@ use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX};
 use aegis_updates_core::base::shared::sorted_lookup;
 use aegis_updates_core::base::version;
-use aegis_updates_core::fleet::ca_replacement::Step;
+use aegis_updates_core::fleet::ca_rotation::Step;
 use aegis_updates_core::fleet::view::{ClusterView, Host, Liveness, Sample, Voter};
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_raft::view::{ConsensusView, Replication, Role};

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use aegis_updates_core::base::address::host_of;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::fleet::ca_replacement::{CaRotation, Phase, Step};
+use aegis_updates_core::fleet::ca_rotation::{CaRotation, Phase, Step};
 use aegis_updates_core::state_machine::commands::{Command, StartCaRotation};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};

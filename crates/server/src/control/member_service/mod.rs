@@ -7,12 +7,12 @@
 //! previews or CA rotation.
 
 mod authority;
+mod host_checks;
+mod host_reports;
 mod join;
-mod look;
 mod membership;
-mod permit;
 pub mod preview;
-mod serving;
+mod service_impl;
 mod submit;
 
 use std::future::ready;
@@ -27,7 +27,7 @@ use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::snapshots::Signed;
 use aegis_updates_core::state_machine::commands::UpdateAddresses;
-use aegis_updates_host::binary::fetch::shared::Piece;
+use aegis_updates_host::binary::fetch::peer_fetch::Piece;
 use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::VerifiedRepository;

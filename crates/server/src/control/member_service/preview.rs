@@ -20,12 +20,12 @@ use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::plans::strategy::{Order, Strategy};
 use aegis_updates_core::state_machine::apply::apply;
 use aegis_updates_core::state_machine::commands::{Command, ExecutePlan};
+use aegis_updates_core::state_machine::plan_start::check_no_conflict;
 use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::request::check_request;
-use aegis_updates_core::state_machine::starting::check_no_conflict;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::{Position, Submission};
-use aegis_updates_core::state_machine::{approvals, no_return, preconditions, preference};
+use aegis_updates_core::state_machine::validation::check_request;
+use aegis_updates_core::state_machine::{approvals, no_return, preconditions, rollback_preference};
 use tokio::time::sleep;
 
 use super::MemberService;
@@ -104,7 +104,7 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
     };
     let strategy = &spec.strategy.clone().normalized();
     let mut cautions = cautions(state, view, spec.release.as_ref(), strategy);
-    cautions.extend(preference::override_warning(state, spec));
+    cautions.extend(rollback_preference::override_warning(state, spec));
     let nodes = order::update_order(state, view, strategy.order, &names);
     let needs_handoff = nodes
         .iter()

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_host::binary::fetch::shared::Piece;
+use aegis_updates_host::binary::fetch::peer_fetch::Piece;
 use aegis_updates_raft::network::{PeerClient, PeerError};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Bytes;

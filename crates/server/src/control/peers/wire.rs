@@ -9,9 +9,9 @@ use aegis_updates_api::member::{HostView, Preview, PreviewNode};
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::{packed, version};
-use aegis_updates_core::decision::waiting::Wait;
-use aegis_updates_core::fleet::ca_replacement::Step;
+use aegis_updates_core::base::{msgpack, version};
+use aegis_updates_core::decision::wait_reasons::Wait;
+use aegis_updates_core::fleet::ca_rotation::Step;
 use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::plans::spec::Spec;
@@ -252,5 +252,5 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
 }
 
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    packed::decode(bytes).map_err(|error| format!("failed to decode a peer message: {error}"))
+    msgpack::decode(bytes).map_err(|error| format!("failed to decode a peer message: {error}"))
 }

@@ -9,10 +9,10 @@ use aegis_updates_core::state_machine::state::State;
 use axum::http::{HeaderMap, header};
 use subtle::ConstantTimeEq as _;
 
-use crate::http::api::ApiState;
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::routes::session;
+use crate::http::state::ApiState;
 
 /// The listener on which a request arrived.
 #[derive(Debug, Clone, PartialEq, Eq)]

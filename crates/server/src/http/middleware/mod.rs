@@ -1,6 +1,6 @@
 //! Checks that run before a handler: authentication, rate limits and the `Host` header.
 
+pub mod allowed_hosts;
 pub mod auth;
 pub mod limiter;
-pub mod names;
-pub mod person;
+pub mod peer_login;

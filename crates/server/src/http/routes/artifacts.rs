@@ -9,8 +9,8 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::origins::{upload_url, with_archive_digest};
 use aegis_updates_core::plans::spec::Release;
 use aegis_updates_core::state_machine::commands::RecordUpload;
-use aegis_updates_core::state_machine::request::check_url;
-use aegis_updates_host::binary::fetch::shared::OFFSET_PAST_END;
+use aegis_updates_core::state_machine::validation::check_url;
+use aegis_updates_host::binary::fetch::peer_fetch::OFFSET_PAST_END;
 use aegis_updates_host::binary::fetch::upload::Upload;
 use axum::body::Body;
 use axum::http::{Response, StatusCode, header};
@@ -18,10 +18,10 @@ use futures_util::stream::{self, StreamExt as _};
 use hyper::body::Body as _;
 use utoipa::ToSchema;
 
-use super::brought::release_version;
+use super::resolve_release::release_version;
 use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::parameters::UPLOAD;
 use crate::http::route::{BYTES, RequestBody, Respond, ResponseSpec, SchemaRef, routes};
 

@@ -10,14 +10,14 @@ use aegis_updates_api::cluster::{
 use aegis_updates_api::summary::{Summary, SummaryInputs};
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::decision::waiting;
-use aegis_updates_core::decision::waiting::REPLACING_CA;
+use aegis_updates_core::decision::wait_reasons;
+use aegis_updates_core::decision::wait_reasons::REPLACING_CA;
 use aegis_updates_core::state_machine::commands::{ChangeSettings, RaiseVersion};
 use aegis_updates_core::state_machine::refusal::Refusal;
 
 use crate::http::call::{Call, node_name};
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::parameters::CLUSTER;
 use crate::http::route::routes;
 
@@ -68,7 +68,7 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
     let waits = match has_leader {
         // This member's store was replaced by an older copy. The leader would only report it as
         // unreachable.
-        true if consensus.outdated => Some(vec![waiting::outdated(&identity.node)]),
+        true if consensus.outdated => Some(vec![wait_reasons::outdated(&identity.node)]),
         true => call
             .before_deadline(core.explain())
             .await

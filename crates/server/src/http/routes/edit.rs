@@ -2,7 +2,7 @@
 
 use aegis_updates_api::plans as api;
 use aegis_updates_api::plans::{CreatePlan, Edit, PlanWriteResponse, Revisions};
-use aegis_updates_api::when::rfc3339;
+use aegis_updates_api::timestamp::rfc3339;
 use aegis_updates_core::plans::origins::{archive_digest, with_archive_digest};
 use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::spec;
@@ -10,14 +10,14 @@ use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
 use aegis_updates_core::state_machine::commands::{EditPlan, UpdateMetadata};
 use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::request::check_url;
+use aegis_updates_core::state_machine::validation::check_url;
 
-use super::brought;
-use super::seed::read_back_plan;
+use super::compat::read_back_plan;
+use super::resolve_release;
 use super::strategy::merge_deadlines;
 use crate::http::call::Call;
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::route::routes;
 
 routes! {
@@ -59,10 +59,10 @@ async fn source(
     let old = old.ok_or(Refusal::NothingFetched { plan: plan.id })?;
     let archive = archive_digest(&old.url);
     let url = match url {
-        Some(url) => brought::url(&url)?,
+        Some(url) => resolve_release::url(&url)?,
         None => old.url.split('#').next().unwrap_or_default().to_owned(),
     };
-    let given = sha256.as_deref().map(brought::sha256).transpose()?;
+    let given = sha256.as_deref().map(resolve_release::sha256).transpose()?;
     let new = match given.filter(|given| *given != old.sha256 && Some(*given) != archive) {
         Some(other) => resolve_other_file(call, old, url, other.to_string()).await?,
         None => Release {
@@ -92,7 +92,7 @@ async fn resolve_other_file(
         irreversible: old.irreversible,
         ..CreatePlan::of(spec::Kind::Update)
     };
-    let (new, metadata) = brought::release(call, &body).await?;
+    let (new, metadata) = resolve_release::release(call, &body).await?;
     let as_planned = Release {
         url: new.url.clone(),
         sha256: new.sha256,

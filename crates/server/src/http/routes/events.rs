@@ -27,13 +27,13 @@ use tokio::time::{Instant, timeout_at};
 use super::journal::family;
 use super::session;
 use crate::control::watcher::Watcher;
-use crate::http::api::{ApiState, WATCHERS_MAX};
 use crate::http::call::Call;
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::middleware::auth;
 use crate::http::parameters::FAMILY;
 use crate::http::route::{EVENTS, Respond, ResponseSpec, SchemaRef, routes};
+use crate::http::state::{ApiState, WATCHERS_MAX};
 
 /// The number of records to read at a time.
 const PAGE: usize = 256;

@@ -3,11 +3,11 @@
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cluster::{ActiveHold, HoldRequest, Holds, ReleaseHoldRequest};
-use aegis_updates_api::when::rfc3339;
+use aegis_updates_api::timestamp::rfc3339;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::journal::record::actor_name;
 use aegis_updates_core::state_machine::commands::{HoldRolls, ReleaseHold};
-use aegis_updates_core::state_machine::held;
+use aegis_updates_core::state_machine::hold_gates;
 
 use crate::http::call::{Call, check_duration_range, duration, truncate_input};
 use crate::http::error::Problem;
@@ -26,7 +26,7 @@ routes! {
 
 async fn list(call: Call) -> Result<Holds, Problem> {
     let reading = call.read().await?;
-    let holds = held::holds(&reading.state).map(|(by, hold)| ActiveHold {
+    let holds = hold_gates::holds(&reading.state).map(|(by, hold)| ActiveHold {
         id: actor_name(by).to_owned(),
         by: by.clone(),
         reason: hold.reason.clone(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::journal::{Journal, JournalCursor, PruneJournal};
 use aegis_updates_api::member::Order;
-use aegis_updates_api::when::Moment;
+use aegis_updates_api::timestamp::Moment;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::journal::family::Family;
@@ -16,7 +16,7 @@ use clap::ValueEnum as _;
 
 use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::parameters::JOURNAL;
 use crate::http::route::routes;
 

@@ -1,29 +1,29 @@
 //! The request handlers, one module per resource, and the steps that several of them share.
 
 pub mod artifacts;
-pub mod begin;
-pub mod brought;
 pub mod cache;
 pub mod cluster;
-pub mod create;
+pub mod compat;
 pub mod edit;
 pub mod epochs;
 pub mod events;
-pub mod executed;
+pub mod execute_response;
 pub mod export;
 pub mod holds;
 pub mod journal;
 pub mod members;
 pub mod nodes;
+pub mod plan_control;
+pub mod plan_request;
 pub mod plans;
 pub mod policies;
 pub mod quarantine;
 pub mod records;
 pub mod releases;
+pub mod resolve_release;
 pub mod scopes;
-pub mod seed;
 pub mod session;
 pub mod snapshots;
-pub mod steering;
+pub mod start_plan;
 pub mod strategy;
 pub mod tokens;

@@ -10,12 +10,12 @@ use aegis_updates_core::state_machine::commands;
 use aegis_updates_core::state_machine::commands::{ArmNode, ClearDrift, UndrainNode};
 use aegis_updates_core::state_machine::state::Reply;
 
-use super::create::DRAIN_MAX;
-use super::seed::read_back_plan;
+use super::compat::read_back_plan;
+use super::plan_request::DRAIN_MAX;
 use crate::control::service::WriteError;
 use crate::http::call::{Call, check_duration_range, duration};
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::parameters::LOG;
 use crate::http::route::routes;
 

@@ -7,20 +7,21 @@ use aegis_updates_api::plans::{
     Plans, Preview,
 };
 use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::decision::waiting::Wait;
-use aegis_updates_core::decision::{attention, waiting};
+use aegis_updates_core::decision::wait_reasons::Wait;
+use aegis_updates_core::decision::{attention, wait_reasons};
 use aegis_updates_core::dry_run;
 use aegis_updates_core::dry_run::Fault;
 use aegis_updates_core::plans::plan;
 use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::state_machine::preference;
+use aegis_updates_core::state_machine::rollback_preference;
 use aegis_updates_host::files::run_blocking;
 
-use super::create::{self, ValidatedPlan};
+use super::plan_request;
+use super::plan_request::ValidatedPlan;
 use crate::control::service::Unavailable;
 use crate::http::call::{Call, truncate_input};
 use crate::http::error::{Problem, unavailable_code};
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::parameters::PLANS;
 use crate::http::route::{WithEtag, routes};
 
@@ -34,7 +35,7 @@ routes! {
 }
 
 async fn preview(call: Call, body: CreatePlan) -> Result<Preview, Problem> {
-    let ValidatedPlan { spec, .. } = create::validate(&call, body).await?;
+    let ValidatedPlan { spec, .. } = plan_request::validate(&call, body).await?;
     let release = spec.release.clone();
     let mut preview = call.api.core.preview(spec).await?;
     let refused = preview.refused.take();
@@ -45,7 +46,7 @@ async fn preview(call: Call, body: CreatePlan) -> Result<Preview, Problem> {
 /// Simulates the plan once per failure scenario. This takes a few seconds of one core, and runs on
 /// this member whether or not it is the leader.
 async fn simulate(call: Call, body: CreatePlan) -> Result<DryRunResponse, Problem> {
-    let ValidatedPlan { spec, .. } = create::validate(&call, body).await?;
+    let ValidatedPlan { spec, .. } = plan_request::validate(&call, body).await?;
     let state = call.read().await?.state;
     if state.nodes.len() > dry_run::NODES_MAX {
         let what = format!(
@@ -59,7 +60,7 @@ async fn simulate(call: Call, body: CreatePlan) -> Result<DryRunResponse, Proble
     let hosts = call.api.core.hosts().await;
     let health = |(name, host): (NodeName, HostView)| Some((name, host.sample?.healthy));
     let healthy = hosts.into_iter().filter_map(health).collect();
-    let caution = preference::override_warning(&state, &spec);
+    let caution = rollback_preference::override_warning(&state, &spec);
     let outcomes = run_blocking(move || {
         let play = |scenario| {
             dry_run::simulate(&state, &healthy, &spec, scenario).map(DryRunOutcome::from)
@@ -158,7 +159,10 @@ async fn live_waits(call: &Call, is_local: bool) -> Result<Vec<Wait>, Problem> {
         // waiting for.
         Err(unavailable) if is_local => {
             let code = unavailable_code(unavailable);
-            Ok(vec![waiting::no_leader(code, &unavailable.to_string())])
+            Ok(vec![wait_reasons::no_leader(
+                code,
+                &unavailable.to_string(),
+            )])
         }
         Err(unavailable) => Err(unavailable.into()),
     }

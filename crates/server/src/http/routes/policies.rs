@@ -8,11 +8,11 @@ use aegis_updates_core::state_machine::approvals;
 use aegis_updates_core::state_machine::commands::ScheduleRolls;
 use aegis_updates_core::state_machine::refusal::Refusal;
 
-use super::brought::release_version;
 use super::releases;
+use super::resolve_release::release_version;
 use crate::http::call::Call;
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::route::routes;
 
 routes! {

@@ -11,7 +11,7 @@ use aegis_updates_core::state_machine::state::State;
 
 use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::parameters::READ;
 use crate::http::route::routes;
 

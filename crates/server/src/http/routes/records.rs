@@ -3,11 +3,11 @@
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::records::{Records, Restore, Row};
-use aegis_updates_api::when::rfc3339;
+use aegis_updates_api::timestamp::rfc3339;
 use aegis_updates_core::snapshots::{Snapshot, Status};
 use aegis_updates_core::state_machine::commands::RestoreState;
 use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::{image, records};
+use aegis_updates_core::state_machine::{managed_state, persistence};
 
 use crate::http::call::Call;
 use crate::http::error::Problem;
@@ -27,8 +27,8 @@ async fn get(call: Call) -> Result<Records, Problem> {
     let then = fenced.filter(|(id, _)| now.snapshots.keys().next_back() == Some(id));
     let state = then.map_or_else(|| now.clone(), |(_, state)| state);
     let internal_error = |detail| Refusal::Internal { detail };
-    let rows = records::rows(&state).map_err(internal_error)?;
-    let digest = image::digest_of(rows.clone());
+    let rows = managed_state::rows(&state).map_err(internal_error)?;
+    let digest = persistence::digest_of(rows.clone());
     let has_digest = |snapshot: &&Snapshot| matches!(snapshot.status, Status::Committed { digest: committed, .. } if committed == digest);
     let newest = now.snapshots.values().next_back();
     let row = |(key, value): (Vec<u8>, Vec<u8>)| Row {
@@ -62,7 +62,7 @@ async fn restore(call: Call, body: Restore) -> Result<WriteOutcome, Problem> {
 async fn check_version(call: &Call, backup: &Restore) -> Result<(), Problem> {
     let rows = backup.rows.iter();
     let rows = rows.map(|row| (row.key.as_str(), row.value.as_bytes()));
-    let Some(written) = records::cluster_version(rows) else {
+    let Some(written) = managed_state::cluster_version(rows) else {
         return Ok(());
     };
     let current = call.read().await?.state.head.version;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::member::StateRead;
 use aegis_updates_api::releases::{ImportMetadata, Release, Releases, TrustRepository, Upload};
-use aegis_updates_api::when::rfc3339;
+use aegis_updates_api::timestamp::rfc3339;
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::decision::unattended;
+use aegis_updates_core::decision::automatic;
 use aegis_updates_core::plans::origins::archive_digest;
 use aegis_updates_core::policy::{Decision, Reason};
 use aegis_updates_core::releases::repository::{Metadata, Repository};
@@ -21,11 +21,11 @@ use aegis_updates_host::trust::{SignedRelease, VerifiedRepository};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::brought::release_version;
+use super::resolve_release::release_version;
 use crate::control::service::MetadataSource;
 use crate::http::call::Call;
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::parameters::READ;
 use crate::http::route::routes;
 
@@ -97,7 +97,7 @@ pub async fn list(call: Call) -> Result<Releases, Problem> {
     };
     let (state, hosts) = (&reading.state, call.hosts().await);
     let sample = |name: &NodeName| hosts.get(name)?.sample.as_ref();
-    let health_reasons: Vec<Reason> = unattended::unhealthy_nodes(state, sample).collect();
+    let health_reasons: Vec<Reason> = automatic::unhealthy_nodes(state, sample).collect();
     let releases = read.releases.iter().map(|listed| {
         let mut reasons = roll_newest::reasons(state, &repository, &listed.to_release());
         reasons.extend(health_reasons.iter().cloned());

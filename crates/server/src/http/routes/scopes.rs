@@ -15,10 +15,10 @@ use aegis_updates_core::state_machine::refusal::Refusal;
 use futures_util::TryStreamExt as _;
 
 use super::export::pages;
-use super::steering::{approve_plan, submit_for_plan};
+use super::plan_control::{approve_plan, submit_for_plan};
 use crate::http::call::{Call, node_name};
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::parameters::READ;
 use crate::http::route::routes;
 

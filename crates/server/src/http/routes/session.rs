@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, HeaderValue, Response, header};
 
 use crate::http::call::Call;
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::middleware::auth;
 use crate::http::route::{Respond, ResponseSpec, routes};
 

@@ -9,12 +9,12 @@ use aegis_updates_core::base::ids::SnapshotId;
 use aegis_updates_core::state_machine::commands::AbortSnapshot;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::Reply;
-use aegis_updates_core::state_machine::{commands, records, snapshots};
+use aegis_updates_core::state_machine::{commands, managed_state, snapshots};
 
 use crate::control::service::WriteError;
 use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::parameters::READ;
 use crate::http::route::{Created, routes};
 
@@ -35,7 +35,7 @@ async fn list(call: Call) -> Result<Snapshots, Problem> {
         last_epoch: state.head.snapshot_epoch,
         pending: state.snapshots.open().count(),
         fenced: snapshots::fence(state).is_some(),
-        records: records::digest(state).ok(),
+        records: managed_state::digest(state).ok(),
         stale_ms: reading.stale_ms,
     })
 }

@@ -1,13 +1,13 @@
 //! Parses the `strategy` and `deadlines` objects of plan requests.
 
-use aegis_updates_core::plans::at_once::{AtOnce, Share};
 use aegis_updates_core::plans::deadlines::{Deadlines, InFlight};
+use aegis_updates_core::plans::max_unavailable::{AtOnce, Share};
 use aegis_updates_core::plans::strategy::Strategy;
 use serde_json::{Map, Value, json};
 
 use crate::http::call::{Call, duration, malformed_body};
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 
 /// Parses a strategy. If `max_unavailable` is a share of the cluster, it is converted to a number
 /// of nodes.

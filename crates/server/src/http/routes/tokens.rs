@@ -3,8 +3,8 @@
 //! A secret is generated here and returned once, in the response to the request that generated it.
 //! A repeated request gets `replayed: true` and no secret.
 
+use aegis_updates_api::timestamp::rfc3339;
 use aegis_updates_api::tokens::{CreateToken, Token, TokenMade, TokenTtl, Tokens, Whoami};
-use aegis_updates_api::when::rfc3339;
 use aegis_updates_api::{WriteOutcome, random};
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::secret::{JoinTicket, Secret};
@@ -19,7 +19,7 @@ use aegis_updates_core::state_machine::state::Reply;
 use crate::control::service::{MetadataSource, WriteError};
 use crate::http::call::{Call, duration, node_name, truncate_input};
 use crate::http::error::Problem;
-use crate::http::kind::Kind;
+use crate::http::error_kind::Kind;
 use crate::http::route::{Created, routes};
 
 /// The longest token lifetime. A forgotten token that never expires is likely to leak eventually.

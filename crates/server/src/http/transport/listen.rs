@@ -21,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
-use super::patience::{STALL_TIMEOUT, WriteTimeout};
+use super::write_timeout::{STALL_TIMEOUT, WriteTimeout};
 use crate::http::middleware::auth::ListenerKind;
-use crate::http::middleware::person;
+use crate::http::middleware::peer_login;
 
 /// The timeout for the TLS handshake, and for reading a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,7 +77,7 @@ pub async fn serve_unix(listener: UnixListener, router: Router, stop: Cancellati
         };
         let mut server = server.clone();
         server.tasks.clone().spawn(async move {
-            let login_name = person::login_name(&stream).await;
+            let login_name = peer_login::login_name(&stream).await;
             server.listener_kind = ListenerKind::ControlSocket { login_name };
             server.serve(WriteTimeout::new(stream, STALL_TIMEOUT)).await;
             drop(permit);

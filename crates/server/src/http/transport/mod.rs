@@ -2,4 +2,4 @@
 
 pub mod certificate;
 pub mod listen;
-pub mod patience;
+pub mod write_timeout;

@@ -2,9 +2,9 @@
 //!
 //! While a hold is active, only rollbacks get grants. A hold ends when it expires or is released.
 
-use aegis_updates_core::state_machine::held;
+use aegis_updates_core::state_machine::hold_gates;
 
-use super::orders::CommandHistory;
+use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;
 
 pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
@@ -22,7 +22,7 @@ pub fn check_matches_history(step: &Step<'_>, history: &CommandHistory) -> Resul
     let wall_ms = step.after.head.clock.wall_ms;
     match (
         active_owner(history, wall_ms),
-        held::holds(step.after).next(),
+        hold_gates::holds(step.after).next(),
     ) {
         (Some(by), None) => Err(format!("the hold of {by} has ended too soon")),
         (None, Some((by, _))) => Err(format!("the hold of {by} does not end")),

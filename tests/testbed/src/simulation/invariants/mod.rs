@@ -9,35 +9,34 @@
 //! Rules that need only the journal are shared with the other test suites. They are defined in the
 //! testbed crate, and `journal_rules` calls them.
 
-pub mod canaries;
-pub mod corrections;
-pub mod facts;
-pub mod hearsay;
+pub mod approvals;
+pub mod authorization;
+pub mod cache_freshness;
+pub mod canary_nodes;
+pub mod checks_and_hooks;
+pub mod client_safety;
+pub mod command_history;
+pub mod convergence;
+pub mod edits;
+pub mod final_status;
+pub mod grant_membership;
+pub mod health_reports;
 pub mod holds;
 pub mod hosts;
-pub mod i10;
-pub mod i11;
-pub mod i16;
-pub mod i17;
-pub mod i18;
-pub mod i19;
-pub mod i20;
-pub mod i21;
-pub mod i22;
-pub mod i23;
-pub mod losses;
-pub mod members;
-pub mod orders;
+pub mod journal_rules;
+pub mod monotonicity;
+pub mod outage_tolerance;
 pub mod overrides;
 pub mod permits;
 pub mod previews;
-pub mod programs;
+pub mod quorum_loss;
+pub mod reversibility;
 pub mod scopes;
-pub mod voters;
+pub mod voter_majority;
 pub mod windows;
+pub mod write_fence;
 
-use orders::CommandHistory;
-
+use self::command_history::CommandHistory;
 use super::oracle::Step;
 
 /// Checks one applied entry and records its command in `history`. Returns the name and the
@@ -47,35 +46,32 @@ use super::oracle::Step;
 /// with the entry, and compares it with the new state.
 pub fn check(step: &Step<'_>, history: &mut CommandHistory) -> Option<(&'static str, String)> {
     let results = [
-        ("I10", i10::check_state(step)),
-        ("I11", i11::check_slot_rejection(step)),
-        ("I16", i16::check(step, history)),
-        ("I17", i17::check(step)),
-        ("I19", i19::check(step)),
-        ("I21", i21::check(step, history)),
-        ("I22", i22::check(step)),
-        ("I23", i23::check(step, history)),
+        ("I10", final_status::check_state(step)),
+        ("I11", convergence::check_slot_rejection(step)),
+        ("I16", approvals::check(step, history)),
+        ("I17", monotonicity::check(step)),
+        ("I19", write_fence::check(step)),
+        ("I21", reversibility::check(step, history)),
+        ("I22", outage_tolerance::check(step)),
+        ("I23", authorization::check(step, history)),
         ("permits", permits::check(step)),
-        ("losses", losses::check(step)),
-        ("members", members::check(step)),
+        ("losses", quorum_loss::check(step)),
+        ("members", grant_membership::check(step)),
         ("holds", holds::check(step, history)),
         ("windows", windows::check(step, history)),
-        ("canaries", canaries::check(step, history)),
+        ("canaries", canary_nodes::check(step, history)),
         ("zones", overrides::check_zone_order(step, history)),
-        ("corrections", corrections::check(step, history)),
+        ("corrections", edits::check(step, history)),
         ("previews", previews::check(step, history)),
     ];
     history.record(step);
     let consistency = [
-        ("I19", i19::check_stays_aborted(step, history)),
+        ("I19", write_fence::check_stays_aborted(step, history)),
         ("holds", holds::check_matches_history(step, history)),
-        (
-            "corrections",
-            corrections::check_matches_history(step, history),
-        ),
+        ("corrections", edits::check_matches_history(step, history)),
         ("overrides", overrides::check_matches_history(step, history)),
     ];
     let mut results = results.into_iter().chain(consistency);
-    facts::check(step)
+    journal_rules::check(step)
         .or_else(|| results.find_map(|(name, result)| result.err().map(|detail| (name, detail))))
 }

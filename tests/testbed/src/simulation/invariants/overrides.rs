@@ -9,7 +9,7 @@ use aegis_updates_core::plans::progress::Status;
 use aegis_updates_core::plans::strategy::Order;
 use aegis_updates_core::state_machine::commands::Command;
 
-use super::orders::CommandHistory;
+use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;
 
 /// The gates that an operator may override. None of them protects the Raft quorum, the number of

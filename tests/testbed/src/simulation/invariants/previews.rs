@@ -8,7 +8,7 @@ use aegis_updates_core::state_machine::commands::Command;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
 
-use super::orders::CommandHistory;
+use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;
 
 /// What a preview depends on: every member, with the running (or else installed) binary for those

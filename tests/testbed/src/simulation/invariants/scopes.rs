@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::state_machine::standing;
-use aegis_updates_core::state_machine::standing::{Residency, ScopeStatus, relevant_plans};
+use aegis_updates_core::state_machine::scope_status;
+use aegis_updates_core::state_machine::scope_status::{Residency, ScopeStatus, relevant_plans};
 use aegis_updates_core::state_machine::state::State;
 
 /// A status change, as the names of its source and its destination in the edge tables.
@@ -61,7 +61,7 @@ impl ScopeSample {
 /// was taken, if any.
 pub fn transition(before: &ScopeSample, now: &ScopeSample) -> Result<Option<Edge>, String> {
     let [from, to] = [before, now].map(|sample| format!("{:?}", sample.status.transition));
-    find_edge(standing::EDGES, from, to)
+    find_edge(scope_status::EDGES, from, to)
 }
 
 /// Checks the change of residency and transition together, and returns the edges that were taken.
@@ -84,7 +84,7 @@ pub fn check_product(before: &ScopeSample, now: &ScopeSample) -> Result<Vec<Edge
         ..was
     };
     let legs = [(was, between), (between, is)];
-    let legs = legs.map(|(from, to)| find_edge(standing::PRODUCT, from.name(), to.name()));
+    let legs = legs.map(|(from, to)| find_edge(scope_status::PRODUCT, from.name(), to.name()));
     legs.into_iter().filter_map(Result::transpose).collect()
 }
 
@@ -107,8 +107,8 @@ fn find_edge(
 
 #[test]
 fn catches_unlisted_edges_and_illegal_combinations() {
-    use standing::Residency::{Coexisting, LegacyOnly, TargetOnly};
-    use standing::Transition::{CuttingOver, Idle, RollingBack};
+    use scope_status::Residency::{Coexisting, LegacyOnly, TargetOnly};
+    use scope_status::Transition::{CuttingOver, Idle, RollingBack};
 
     let sample = |residency, transition| ScopeSample {
         status: ScopeStatus {
@@ -138,6 +138,6 @@ fn catches_unlisted_edges_and_illegal_combinations() {
         ..rolls
     };
     assert!(check_product(&old, &forks).is_err());
-    let waits = sample(LegacyOnly, standing::Transition::AwaitingCutover);
+    let waits = sample(LegacyOnly, scope_status::Transition::AwaitingCutover);
     assert!(check_product(&rolls, &waits).is_err() && transition(&rolls, &waits).is_ok());
 }

@@ -5,7 +5,7 @@
 use aegis_updates_core::plans::gates::Gate;
 use aegis_updates_core::plans::progress::Status;
 
-use super::orders::CommandHistory;
+use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;
 
 const MINUTE_MS: u64 = 60_000;

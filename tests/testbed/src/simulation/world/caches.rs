@@ -9,7 +9,7 @@ use aegis_updates_core::fleet::intent::{Goal, Permit, PermitKind};
 use aegis_updates_core::state_machine::commands::InvalidateCache;
 
 use super::World;
-use crate::simulation::invariants::i20;
+use crate::simulation::invariants::cache_freshness;
 
 /// How long a permit request waits at the barrier for new health samples, as in `control`.
 const NEXT_SAMPLES_MS: u64 = 1_300;
@@ -42,8 +42,12 @@ impl World {
                 continue;
             };
             self.coverage.record_situation("a cached value is served");
-            let result =
-                i20::check_served_value(&self.oracle.orders, member.applied as u64, &key, of);
+            let result = cache_freshness::check_served_value(
+                &self.oracle.orders,
+                member.applied as u64,
+                &key,
+                of,
+            );
             self.truth.record_check("I20", member.id, result);
         }
         if !self.actor_random.percent(40) {
@@ -123,8 +127,12 @@ impl World {
             .collect();
         let since = self.oracle.times.since.get(&(intent.plan, node.clone()));
         let waited_ms = since.map_or(0, |(since_ms, _)| self.now - since_ms);
-        let result =
-            i20::check_barrier(&self.oracle.orders, arrival.applied, waited_ms, &reachable);
+        let result = cache_freshness::check_barrier(
+            &self.oracle.orders,
+            arrival.applied,
+            waited_ms,
+            &reachable,
+        );
         let id = requester.member;
         self.truth.record_check("I20", id, result);
     }

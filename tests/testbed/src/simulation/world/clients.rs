@@ -9,7 +9,7 @@ use aegis_updates_core::plans::spec::Kind;
 
 use super::World;
 use super::member::Member;
-use crate::simulation::invariants::{hosts, i18};
+use crate::simulation::invariants::{client_safety, hosts};
 
 impl World {
     /// Adds one acknowledged write to each database that serves and was healthy at its last probe.
@@ -30,7 +30,7 @@ impl World {
         let seen = self.truth.host(id);
         if is_healthy && seen.healthy_at_effect_start {
             let grace = self.config.strategy.deadlines.drain_grace;
-            let result = i18::check_drain_grace(self.now - seen.served_ms, grace);
+            let result = client_safety::check_drain_grace(self.now - seen.served_ms, grace);
             self.truth.record_check("I18", id, result);
         }
     }
@@ -44,8 +44,11 @@ impl World {
         if lost > 0 {
             self.coverage.record_situation("writes are given up");
         }
-        self.truth
-            .record_check("I18", id, i18::check_no_lost_writes(lost, is_requested));
+        self.truth.record_check(
+            "I18",
+            id,
+            client_safety::check_no_lost_writes(lost, is_requested),
+        );
     }
 
     /// Checks how long each host has stayed drained since it could have known that its drain

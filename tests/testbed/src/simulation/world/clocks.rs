@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::base::numbers::reached_by_majority;
+use aegis_updates_core::base::quorum_math::reached_by_majority;
 
 use super::World;
 use super::member::Member;

@@ -13,8 +13,8 @@ use aegis_updates_core::state_machine::commands::{
 use aegis_updates_core::state_machine::preconditions::basis;
 
 use super::{Event, World};
+use crate::simulation::config::Colleague;
 use crate::simulation::invariants::{holds, overrides, previews};
-use crate::simulation::setting::Colleague;
 
 impl World {
     pub fn step_colleagues(&mut self) {

@@ -7,7 +7,7 @@ use aegis_updates_core::base::limits::TICK_INTERVAL;
 use aegis_updates_core::state_machine::apply::{apply, apply_first_of_term, apply_membership};
 use aegis_updates_core::state_machine::commands::Command;
 use aegis_updates_core::state_machine::submission::{Submission, run_ms};
-use aegis_updates_core::state_machine::{image, records, snapshots};
+use aegis_updates_core::state_machine::{managed_state, persistence, snapshots};
 
 use super::World;
 use super::log::{Entry, Payload, ProposalId};
@@ -183,7 +183,7 @@ impl World {
                 }
             }
             if let Some(id) = snapshots::begun_at(&member.state, position.index) {
-                found.extend(records::digest(&member.state).map(|digest| (id, digest)));
+                found.extend(managed_state::digest(&member.state).map(|digest| (id, digest)));
             }
             member.applied += 1;
             (member.applied_ms, member.stamped_ms) = (now, now);
@@ -200,7 +200,7 @@ impl World {
                 }
             }
             if member.applied.is_multiple_of(COMPARED_EVERY) {
-                let digest = image::digest(&member.state);
+                let digest = persistence::digest(&member.state);
                 let index = member.applied;
                 self.oracle.check_digest(id, index, digest);
             }

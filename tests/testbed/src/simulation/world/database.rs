@@ -5,8 +5,8 @@ use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::fleet::intent::Goal;
 
 use super::{Event, World};
-use crate::rules::i05;
-use crate::simulation::invariants::i21;
+use crate::rules::verified_binaries;
+use crate::simulation::invariants::reversibility;
 
 /// Base delay before the supervisor restarts a database. It doubles with each consecutive crash.
 const BACKOFF_MS: u64 = 500;
@@ -28,7 +28,7 @@ impl World {
         );
         self.truth.record_start(id, now, digest);
         let host = &self.members[at].host;
-        let result = i05::check_started_binary(
+        let result = verified_binaries::check_started_binary(
             digest,
             self.config.initial_binary,
             &host.staged,
@@ -66,9 +66,10 @@ impl World {
             {
                 Ok(())
             }
-            _ if intent.restore.is_some() => {
-                i21::check_data_format(self.config.catalog[&digest].data_format, host.data_format)
-            }
+            _ if intent.restore.is_some() => reversibility::check_data_format(
+                self.config.catalog[&digest].data_format,
+                host.data_format,
+            ),
             Goal::Update {
                 back_up_data: true,
                 rollback_target,

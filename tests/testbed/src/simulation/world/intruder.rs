@@ -7,8 +7,8 @@ use aegis_updates_core::state_machine::commands::{ChangeSettings, Command};
 
 use super::World;
 use super::log::Payload;
-use crate::simulation::invariants::i23;
-use crate::simulation::invariants::i23::SECRET;
+use crate::simulation::invariants::authorization;
+use crate::simulation::invariants::authorization::SECRET;
 
 /// The intruder picks from this many of the newest log entries.
 const RECENT_ENTRIES: usize = 12;
@@ -36,9 +36,9 @@ impl World {
         let Payload::Submission(submission) = &entry.payload else {
             return;
         };
-        let owner = match i23::allowed_proposer(&submission.command) {
-            Some(i23::AllowedProposer::Leader) => &self.member(leader).name,
-            Some(i23::AllowedProposer::Host(node)) => node,
+        let owner = match authorization::allowed_proposer(&submission.command) {
+            Some(authorization::AllowedProposer::Leader) => &self.member(leader).name,
+            Some(authorization::AllowedProposer::Host(node)) => node,
             None => return,
         };
         let others = self.members.iter().filter(|member| member.name != *owner);

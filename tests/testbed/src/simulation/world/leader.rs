@@ -18,7 +18,7 @@ use aegis_updates_core::state_machine::commands::{
 use super::log::{Entry, Payload};
 use super::member::{Moment, PendingTick};
 use super::{Event, World};
-use crate::simulation::invariants::{i11, losses, voters};
+use crate::simulation::invariants::{convergence, quorum_loss, voter_majority};
 
 /// The leader stops waiting for a proposal after this long. If it still commits, the state shows
 /// it.
@@ -68,13 +68,15 @@ impl World {
         let decision = decide(&self.members[at].state, &view);
         let are_several = self.members[at].state.live_plans().count() > 1;
         self.coverage.concurrent_plan_steps += u64::from(are_several);
-        let result = i11::check_slot_waits(&self.members[at].state, &view, &decision.waits);
+        let result = convergence::check_slot_waits(&self.members[at].state, &view, &decision.waits);
         if let Err(detail) = result {
             self.oracle.record_violation("I11", detail);
         }
         let evidence = self.health_evidence(id);
         let decided = decision.proposal.as_ref();
-        if let Err(detail) = losses::check_decision(&self.members[at].state, &evidence, decided) {
+        if let Err(detail) =
+            quorum_loss::check_decision(&self.members[at].state, &evidence, decided)
+        {
             self.oracle.record_violation("losses", detail);
         }
         let gates = decision.waits.iter().map(|wait| wait.code.as_str());
@@ -117,7 +119,7 @@ impl World {
             .filter(free)
             .filter(responded_recently)
             .count();
-        if let Err(detail) = voters::check(answering, configured.len()) {
+        if let Err(detail) = voter_majority::check(answering, configured.len()) {
             self.oracle.record_violation("I3", detail);
         }
     }

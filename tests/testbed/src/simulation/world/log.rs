@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::numbers::majority;
+use aegis_updates_core::base::quorum_math::majority;
 use aegis_updates_core::state_machine::submission::{Position, Submission};
 
 use crate::simulation::random::Random;

@@ -14,7 +14,7 @@ use aegis_updates_server::control::cache::Cache;
 use super::agent::Agent;
 use super::host::Host;
 use super::log::ProposalId;
-use crate::simulation::invariants::losses::HealthReport;
+use crate::simulation::invariants::quorum_loss::HealthReport;
 
 /// The start of virtual wall time. It is a date in 2026, so that clocks can jump back ten years.
 pub const WALL_START_MS: u64 = 1_780_000_000_000;

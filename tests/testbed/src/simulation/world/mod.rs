@@ -17,8 +17,9 @@ pub mod links;
 pub mod log;
 pub mod member;
 
-mod acts;
 mod approvers;
+mod background_actors;
+mod bootstrap;
 mod caches;
 mod clients;
 mod clocks;
@@ -26,36 +27,35 @@ mod colleagues;
 mod consensus;
 mod data_checks;
 mod database;
-mod forming;
-mod hearsay;
+mod effects;
+pub mod ground_truth;
+mod health_evidence;
+mod hooks;
 mod intruder;
 mod leader;
 mod operator;
-mod others;
-mod programs;
-pub mod truth;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, PlanId};
-use aegis_updates_core::decision::waiting::Wait;
+use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::host_machine::{EffectOutput, Failure, Input};
 use aegis_updates_core::state_machine::commands::Command;
-use aegis_updates_core::state_machine::image;
+use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::submission::Position;
 use agent::Message;
 use links::Links;
 use log::{Entry, Log};
 use member::{Daemon, Member};
-use truth::GroundTruth;
 
+use self::ground_truth::GroundTruth;
+use super::config::WorldConfig;
 use super::coverage::Coverage;
-use super::invariants::{i10, i11};
+use super::invariants::{convergence, final_status};
 use super::oracle::Oracle;
 use super::random::Random;
-use super::setting::WorldConfig;
 use super::trace::Trace;
 
 /// Something that happens at a scheduled virtual time. See `World::handle`.
@@ -218,7 +218,7 @@ impl World {
                 break;
             }
             if self.now > self.config.faults_end_ms && self.coverage.events.is_multiple_of(16) {
-                if i11::describe_unconverged(self).is_none() {
+                if convergence::describe_unconverged(self).is_none() {
                     let since = *settled_since.get_or_insert(self.now);
                     if self.now - since >= SETTLED_FOR_MS {
                         break;
@@ -228,7 +228,7 @@ impl World {
                 }
             }
         }
-        if let Some(unrest) = i11::describe_unconverged(self) {
+        if let Some(unrest) = convergence::describe_unconverged(self) {
             self.oracle.record_violation("I11", unrest);
         }
     }
@@ -356,7 +356,7 @@ impl World {
             self.truth.write_off(written_off);
         }
         if let Some(plan) = self.oracle.plan_ended() {
-            i10::check_hosts(self, plan);
+            final_status::check_hosts(self, plan);
             self.check_rollback_deadline(plan);
         }
         if let (Some((to, input)), Some(leader)) = (refused, self.log.leader) {
@@ -376,16 +376,18 @@ impl World {
         let found = state.plans.get(&plan);
         let detail = found.and_then(|plan| plan.detail.clone());
         // A skipped node that is down is the operator's to repair, and the other nodes wait for it.
-        let skipped = found.is_some_and(|plan| i11::has_unavailable_skipped_node(state, plan));
+        let skipped =
+            found.is_some_and(|plan| convergence::has_unavailable_skipped_node(state, plan));
         // The previous release may be bad too. Then no node can safely be taken down.
         let all_stable = self.members.iter().all(|member| {
             let process = member.host.process.as_ref();
             member.removed || process.is_some_and(|process| process.is_stable())
         });
         let detail = detail.unwrap_or_default();
-        if let Err(detail) =
-            i11::check_rollback_deadline(&detail, quiet && all_powered && all_stable && !skipped)
-        {
+        if let Err(detail) = convergence::check_rollback_deadline(
+            &detail,
+            quiet && all_powered && all_stable && !skipped,
+        ) {
             self.oracle.record_violation("I11", detail);
         }
     }
@@ -395,7 +397,8 @@ impl World {
     pub fn reload_state(&mut self, id: MemberId) {
         let at = self.index_of(id);
         let before = &self.members[at].state;
-        let restored = image::all_rows(before).and_then(|rows| image::restore(rows.into_iter()));
+        let restored =
+            persistence::all_rows(before).and_then(|rows| persistence::restore(rows.into_iter()));
         match restored {
             Ok(state) if state == *before => self.members[at].state = state,
             Ok(_) => self

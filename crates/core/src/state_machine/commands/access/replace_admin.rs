@@ -17,7 +17,7 @@ use crate::access::replacement::{Replacement, statement};
 use crate::access::token::{Permission, Token, TokenEvent};
 use crate::base::base64::Base64;
 use crate::base::limits::ADMIN_UNDO_WINDOW;
-use crate::base::numbers::majority;
+use crate::base::quorum_math::majority;
 use crate::journal::fact::Fact;
 use crate::releases::certificate::verify_signature;
 use crate::state_machine::apply::Context;

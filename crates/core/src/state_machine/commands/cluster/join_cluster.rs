@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::move_node;
+use super::update_addresses;
 use crate::access::token::{Permission, SPENT_PREFIX, Token};
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName};
@@ -63,7 +63,7 @@ impl Apply for JoinCluster {
                 node: self.node.clone(),
             });
         }
-        move_node::check_addresses_unused(state, &self.node, &self.address, &self.peer)?;
+        update_addresses::check_addresses_unused(state, &self.node, &self.address, &self.peer)?;
         if state.nodes.len() >= NODES_MAX {
             return Err(Refusal::TooManyNodes { limit: NODES_MAX });
         }

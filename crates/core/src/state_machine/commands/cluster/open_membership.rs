@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{MemberId, NodeName};
-use crate::base::numbers::majority;
+use crate::base::quorum_math::majority;
 use crate::fleet::node::Node;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;

@@ -10,11 +10,11 @@ use crate::plans::plan::{Plan, RollbackCause, Scope, Status};
 use crate::plans::progress::{self, Progress};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::{begin_automatic_rollback, transition_plan};
-use crate::state_machine::held;
+use crate::state_machine::hold_gates;
 use crate::state_machine::quorum_loss::check_commit_gap;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{begin_automatic_rollback, transition_plan};
 
 /// Committed every second while a deadline is pending, and every minute otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +86,7 @@ fn enforce_deadlines(
         // A drain lasts as long as the operator requested, so the progress deadline does not apply.
         Status::InProgress if plan.nodes.values().any(Progress::is_drained) => Ok(()),
         // Waiting for a hold or a window does not count against the progress deadline.
-        Status::InProgress if held::check_hold_and_window(state, plan).is_err() => {
+        Status::InProgress if hold_gates::check_hold_and_window(state, plan).is_err() => {
             state.plan_mut(id)?.progressed_run_ms = run_ms;
             Ok(())
         }

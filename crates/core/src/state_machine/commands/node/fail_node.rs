@@ -8,9 +8,9 @@ use crate::base::ids::{Generation, NodeName, PlanId};
 use crate::plans::progress;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::{check_not_stale, mark_failed, progress, stale};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{check_not_stale, mark_failed, progress, stale};
 
 /// The leader's decision to fail a node.
 ///

@@ -17,10 +17,10 @@ use crate::plans::progress;
 use crate::plans::spec::Kind;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::{progress, stale, transition_node};
 use crate::state_machine::gates::ObservedHealth;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{progress, stale, transition_node};
 use crate::state_machine::{data_checks, gates};
 
 /// The grant carries the health samples that it is based on. Only the leader receives samples, and

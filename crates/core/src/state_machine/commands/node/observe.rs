@@ -18,9 +18,9 @@ use crate::plans::spec::{Binary, Kind};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::data_checks;
-use crate::state_machine::edges::{mark_failed, progress, transition_node, transition_plan};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{mark_failed, progress, transition_node, transition_plan};
 
 impl Apply for Observation {
     fn since(&self) -> Cluster {

@@ -11,9 +11,9 @@ use crate::journal::fact::{Fact, RELEASED};
 use crate::plans::progress::{Progress, Status};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::transition_node;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::transition_node;
 
 /// Also increments the node's generation, so that a host that returns abandons its old work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,12 +10,12 @@ use crate::plans::progress;
 use crate::plans::spec::Kind;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::{
+use crate::state_machine::plan_start::stage;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{
     bump_revision, progress, transition_node, wrong_node_status, wrong_status,
 };
-use crate::state_machine::refusal::Refusal;
-use crate::state_machine::starting::stage;
-use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryNode {

@@ -10,9 +10,9 @@ use crate::fleet::intent::{Goal, Intent};
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::stale;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::stale;
 
 /// Gives the node a `Revert` intent: its host restores the running binary to the install path and
 /// returns the node to rotation.

@@ -10,11 +10,11 @@ use crate::base::ids::{NodeName, PlanId};
 use crate::plans::progress;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::{
-    bump_revision, progress, transition_node, wrong_node_status, wrong_status,
-};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{
+    bump_revision, progress, transition_node, wrong_node_status, wrong_status,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkipNode {

@@ -12,9 +12,9 @@ use crate::plans::plan::{Direction, Status};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::{bump_revision, transition_plan, wrong_status};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{bump_revision, transition_plan, wrong_status};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CancelPlan {

@@ -8,11 +8,11 @@ use crate::plans::spec::{DrainExpiry, Kind, Spec};
 use crate::state_machine::apply::Context;
 use crate::state_machine::approvals;
 use crate::state_machine::commands::{Apply, Class, Proposer};
-use crate::state_machine::pending::{expire_pending, has_expired};
+use crate::state_machine::plan_expiry::{expire_pending, has_expired};
+use crate::state_machine::plan_start::add_plan;
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::request::check_request;
-use crate::state_machine::starting::add_plan;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::validation::check_request;
 
 impl Apply for Spec {
     fn since(&self) -> Cluster {

@@ -18,11 +18,11 @@ use crate::plans::plan::{Plan, Status};
 use crate::plans::spec::Release;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::{bump_revision, wrong_status};
+use crate::state_machine::plan_start::stage;
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::request::{check_url, check_window};
-use crate::state_machine::starting::stage;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{bump_revision, wrong_status};
+use crate::state_machine::validation::{check_url, check_window};
 use crate::state_machine::{approvals, quarantine};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,11 +12,13 @@ use crate::plans::plan::Status;
 use crate::plans::spec::Kind;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
-use crate::state_machine::pending::{expire_pending, has_expired};
+use crate::state_machine::plan_expiry::{expire_pending, has_expired};
+use crate::state_machine::plan_start::{
+    check_no_conflict, check_ready_to_start, set_targets, start,
+};
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::request::check_request;
-use crate::state_machine::starting::{check_no_conflict, check_ready_to_start, set_targets, start};
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::validation::check_request;
 use crate::state_machine::{approvals, no_return, preconditions, restart};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,9 +10,9 @@ use crate::journal::fact::Fact;
 use crate::plans::gates::Gate;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::{bump_revision, wrong_status};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{bump_revision, wrong_status};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OverrideGate {

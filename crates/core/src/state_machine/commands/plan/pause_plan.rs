@@ -9,9 +9,9 @@ use crate::plans::plan::Status;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::{bump_revision, transition_plan};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{bump_revision, transition_plan};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PausePlan {

@@ -6,7 +6,7 @@ use crate::journal::fact::Fact;
 use crate::journal::record::actor_name;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
-use crate::state_machine::held;
+use crate::state_machine::hold_gates;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
@@ -36,7 +36,7 @@ impl Apply for ReleaseHold {
                 .map_or(*by == own, |of| actor_name(by) == of)
         };
         let is_selected = |by: &String| self.all || named(by);
-        let found = held::holds(state).map(|(by, _)| by.clone());
+        let found = hold_gates::holds(state).map(|(by, _)| by.clone());
         let (ended, others): (Vec<String>, Vec<String>) = found.partition(is_selected);
         if ended.is_empty() {
             return if others.is_empty() {

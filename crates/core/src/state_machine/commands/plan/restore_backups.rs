@@ -17,10 +17,10 @@ use crate::plans::progress::Status;
 use crate::plans::spec::Binary;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
-use crate::state_machine::edges::wrong_status;
+use crate::state_machine::plan_start::start;
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::starting::start;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::wrong_status;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreBackups {

@@ -6,11 +6,11 @@ use crate::base::ids::PlanId;
 use crate::plans::plan::{Direction, Status};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::{
-    begin_manual_rollback, bump_revision, transition_plan, wrong_status,
-};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{
+    begin_manual_rollback, bump_revision, transition_plan, wrong_status,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResumePlan {

@@ -17,13 +17,13 @@ use crate::plans::spec::{Binary, Kind};
 use crate::plans::strategy::{OnQuorumLoss, Strategy};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::{begin_manual_rollback, bump_revision, wrong_status};
-use crate::state_machine::refusal::Refusal;
-use crate::state_machine::request::check_budget;
-use crate::state_machine::starting::{
+use crate::state_machine::plan_start::{
     add_plan, check_no_conflict, check_ready_to_start, set_targets, start,
 };
+use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{begin_manual_rollback, bump_revision, wrong_status};
+use crate::state_machine::validation::check_budget;
 use crate::state_machine::{commands, no_return};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

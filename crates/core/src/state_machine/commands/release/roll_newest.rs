@@ -12,12 +12,12 @@ use crate::policy::{Candidate, Policy, Reason};
 use crate::releases::repository::Repository;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
-use crate::state_machine::edges::stale;
+use crate::state_machine::plan_start::{add_plan, check_ready_to_start, start};
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::request::{check_request, check_upgrade_path};
-use crate::state_machine::starting::{add_plan, check_ready_to_start, start};
 use crate::state_machine::state::{Reply, State};
-use crate::state_machine::{approvals, held, no_return};
+use crate::state_machine::transitions::stale;
+use crate::state_machine::validation::{check_request, check_upgrade_path};
+use crate::state_machine::{approvals, hold_gates, no_return};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollNewest {
@@ -111,7 +111,7 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         (!is_same_release(newest_of(state, repository))).then_some(Reason::NotNewest),
         planned.map(|plan| Reason::Planned(plan.id)),
         state.live_plan().map(|plan| Reason::Live(plan.id)),
-        held::hold(state)
+        hold_gates::hold(state)
             .err()
             .map(|held| Reason::Held(held.detail)),
         request.err().map(|refusal| Reason::Refused {

@@ -11,8 +11,8 @@ use crate::plans::window::Window;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::request::check_window;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::validation::check_window;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleRolls {

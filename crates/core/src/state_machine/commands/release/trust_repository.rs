@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::keep_metadata::change_facts;
+use super::update_metadata::change_facts;
 use crate::base::digest::Digest;
 use crate::base::limits::METADATA_SIZE_MAX;
 use crate::journal::fact::Fact;
@@ -13,11 +13,11 @@ use crate::releases::quarantine::Quarantine;
 use crate::releases::repository::{Metadata, Repository};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
+use crate::state_machine::plan_start::check_no_active_plan;
 use crate::state_machine::quarantine;
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::request::check_url;
-use crate::state_machine::starting::check_no_active_plan;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::validation::check_url;
 
 /// The proposing member has already fetched the repository, so the command includes its current
 /// metadata.

@@ -2,7 +2,7 @@
 
 pub mod abort_snapshot;
 pub mod approve_snapshot;
-pub mod note_backup;
 pub mod propose_snapshot;
 pub mod prune_journal;
-pub mod restore_records;
+pub mod record_backup;
+pub mod restore_state;

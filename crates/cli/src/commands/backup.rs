@@ -1,0 +1,155 @@
+//! `cluster backup` and `cluster restore`.
+//!
+//! A cluster-state backup is one line with the operator-managed state, such as tokens, scopes and
+//! settings, followed by an export of the journal. A state snapshot in that journal, signed by a
+//! majority of the members, proves that the state is intact. A restore loads the state, without
+//! plans, into a new cluster.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
+use std::path::{Path, PathBuf};
+
+use aegis_updates_api as api;
+use aegis_updates_api::records::{Records, Restore};
+use aegis_updates_api::snapshots::{ProposeSnapshot, SnapshotStatus};
+use aegis_updates_core::base::format;
+use aegis_updates_core::base::format::Versioned;
+use clap::Subcommand;
+use tempfile::NamedTempFile;
+
+use super::journal_export::{BackupHeader, verify_export};
+use super::{journal, snapshot};
+use crate::Session;
+use crate::exit::Failure;
+use crate::output::term::note;
+use crate::output::{confirm, term};
+
+/// Number of state snapshots to try. The connected member may have been unreachable when one was
+/// taken.
+const SNAPSHOT_ATTEMPTS: usize = 5;
+
+#[derive(Debug, Subcommand)]
+pub enum ArchiveVerb {
+    /// Write a backup of the cluster state and the journal to stdout
+    ///
+    /// The backup is not encrypted. To encrypt it, pipe it through `age` or `gpg`.
+    Backup,
+    /// Restore a cluster-state backup into a new cluster
+    ///
+    /// Use this after losing every host. Membership is not restored, so the other hosts must join
+    /// the new cluster.
+    Restore {
+        /// Backup written by `cluster backup`, or - for stdin
+        file: PathBuf,
+    },
+}
+
+pub async fn run(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
+    match verb {
+        ArchiveVerb::Backup => backup(session).await,
+        ArchiveVerb::Restore { file } if file == Path::new("-") => {
+            let read_error = |error| Failure::usage(format!("failed to read stdin: {error}"));
+            let mut copy = NamedTempFile::new().map_err(read_error)?;
+            io::copy(&mut io::stdin(), &mut copy).map_err(read_error)?;
+            restore(session, copy.path()).await
+        }
+        ArchiveVerb::Restore { file } => restore(session, &file).await,
+    }
+}
+
+async fn backup(session: &Session) -> Result<(), Failure> {
+    if io::stdout().is_terminal() {
+        let how = "cannot write a backup to a terminal; run `aegis-updates cluster backup > FILE`, or \
+                   `aegis-updates cluster backup | age -r KEY > FILE` to encrypt it";
+        return Err(Failure::usage(how));
+    }
+    let backup = fetch_verified_state(session).await?;
+    let (cluster, epoch) = (backup.cluster.clone(), backup.epoch);
+    let head = serde_json::to_string(&Versioned::new(BackupHeader { backup }));
+    let head = head.map_err(|error| Failure::usage(error.to_string()))?;
+    term::written(&head)
+        .map_err(|error| Failure::usage(format!("failed to write the backup: {error}")))?;
+    journal::export(session).await?;
+    note!(
+        "backed up cluster {cluster} at snapshot epoch {epoch}; to restore it into a new cluster, \
+         run `aegis-updates cluster restore FILE`"
+    );
+    Ok(())
+}
+
+/// Takes a state snapshot and returns the state that it covers, on which a majority of the members
+/// agree.
+async fn fetch_verified_state(session: &Session) -> Result<Records, Failure> {
+    for _ in 0..SNAPSHOT_ATTEMPTS {
+        let state_snapshot = snapshot::take(session, ProposeSnapshot::default()).await?;
+        if state_snapshot.status != SnapshotStatus::Committed {
+            let why = state_snapshot
+                .detail
+                .unwrap_or_else(|| "timed out".to_owned());
+            return Err(Failure::usage(format!(
+                "failed to take a state snapshot: {why}"
+            )));
+        }
+        let records: Records = session.client.get_linearizable("/records").await?;
+        if records.snapshot == Some(state_snapshot.id) {
+            return Ok(records);
+        }
+    }
+    let why = "this member's cluster state differs from the majority's; \
+               use `--endpoint` to back up from another member";
+    Err(Failure::usage(why))
+}
+
+async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
+    let backup = read_backup(file)?;
+    let without_plans = backup
+        .rows
+        .iter()
+        .filter(|row| !row.key.starts_with("plan/"));
+    let body = Restore {
+        cluster: backup.cluster.clone(),
+        epoch: backup.epoch,
+        rows: without_plans.cloned().collect(),
+    };
+    let at = backup.at.unwrap_or_default();
+    let question = format!(
+        "Restore the state of cluster {} as of {at}?",
+        backup.cluster
+    );
+    confirm::yes_no(session, &question)?;
+    let api::WriteOutcome { .. } = session.client.post("/records", &body).await?;
+    note!("restored the tokens, scopes, settings and trusted release repository");
+    note!("to join the other hosts, create a token for each: `aegis-updates cluster join-token`");
+    Ok(())
+}
+
+/// Reads the state from a backup. Fails unless the journal is intact and contains a state snapshot
+/// with the state's digest.
+fn read_backup(file: &Path) -> Result<Records, Failure> {
+    let invalid = |what: String| Failure::usage(format!("{}: {what}", file.display()));
+    let opened = File::open(file).map_err(|error| invalid(error.to_string()))?;
+    let first = BufReader::new(opened).lines().next();
+    let first = first
+        .transpose()
+        .map_err(|error| invalid(error.to_string()))?;
+    let first = first.unwrap_or_default();
+    format::check(first.as_bytes()).map_err(|newer| invalid(newer.to_string()))?;
+    let head = serde_json::from_str(&first);
+    let BackupHeader { backup } =
+        head.map_err(|_| invalid("not a complete backup, or still encrypted".to_owned()))?;
+    let digest = backup.digest();
+    let export = verify_export(file, &[])?
+        .map_err(|what| invalid(format!("the backup was modified: {what}")))?;
+    if export
+        .snapshots
+        .iter()
+        .any(|state_snapshot| state_snapshot.state_digest == digest)
+    {
+        Ok(backup)
+    } else {
+        Err(invalid(
+            "the backup was modified: its cluster state matches no state snapshot in its journal"
+                .to_owned(),
+        ))
+    }
+}

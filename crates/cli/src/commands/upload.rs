@@ -1,0 +1,164 @@
+//! Uploads a local release to one member, from which the other hosts fetch it.
+//!
+//! The source can be a binary, an archive that contains one, or a signed release repository as a
+//! directory or an archive. From a repository, only the file of the requested version is uploaded.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_api::releases::{Artifact, Release, Releases};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::plans::version;
+use aegis_updates_core::releases::platform;
+use aegis_updates_host::binary::archive;
+use aegis_updates_host::binary::fetch::source::RELEASE_MAX;
+use aegis_updates_host::binary::verify::digest_of;
+use aegis_updates_host::files::run_blocking;
+use aegis_updates_host::trust::offline;
+use tempfile::TempDir;
+
+use crate::Session;
+use crate::exit::Failure;
+
+/// The location and digests of an uploaded release.
+pub struct UploadedRelease {
+    /// The URL that hosts fetch the release from.
+    pub url: String,
+    /// SHA-256 of the binary.
+    pub binary_sha256: String,
+    /// SHA-256 of the archive that contains the binary, if an archive was uploaded.
+    pub archive_sha256: Option<String>,
+}
+
+/// Uploads a release without recording its version in the cluster state.
+pub async fn upload_file(
+    session: &Session,
+    file: PathBuf,
+    version: &str,
+) -> Result<UploadedRelease, Failure> {
+    send(session, file, version, "").await
+}
+
+/// Uploads a release and records its version, so that a later `roll VERSION` finds it.
+pub async fn upload_and_record(
+    session: &Session,
+    file: PathBuf,
+    version: &str,
+) -> Result<UploadedRelease, Failure> {
+    let encoded: String = url::form_urlencoded::byte_serialize(version.as_bytes()).collect();
+    send(session, file, version, &format!("?version={encoded}")).await
+}
+
+async fn send(
+    session: &Session,
+    file: PathBuf,
+    version: &str,
+    query: &str,
+) -> Result<UploadedRelease, Failure> {
+    let signed_digest = signed_digest(session, &file, version).await?;
+    let file = if file.is_dir() {
+        find_in_repository(&file, version, signed_digest)?
+    } else {
+        file
+    };
+    let path = file.clone();
+    let read = run_blocking(move || {
+        let file = File::open(&path)?;
+        if file.metadata()?.len() > RELEASE_MAX {
+            let why = format!("the file exceeds the maximum release size of {RELEASE_MAX} bytes");
+            return Err(io::Error::other(why));
+        }
+        let extracted =
+            signed_digest.and_then(|signed_digest| extract_by_digest(&file, &signed_digest));
+        let digest = extracted
+            .as_ref()
+            .map_or_else(|| digest_of(&file), |(_, digest)| Ok(*digest))?;
+        Ok((extracted.map(|(directory, _)| directory), digest))
+    });
+    let read = read.await;
+    let (extracted, digest) =
+        read.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
+    if extracted.is_none() && offline::metadata(&file).is_ok() {
+        let (shown, is_known) = (file.display(), signed_digest.is_some());
+        return Err(Failure::usage(if is_known {
+            format!(
+                "{shown} does not contain the file of release {version}; \
+                 include the repository's `targets` directory in the archive"
+            )
+        } else {
+            format!(
+                "{shown} is a release repository, but the cluster has no signed release {version}; \
+                 run `aegis-updates release archive import {shown}`. If the repository is not \
+                 trusted yet, first run `aegis-updates release trust ROOT --at URL`"
+            )
+        }));
+    }
+    let file = extracted
+        .as_ref()
+        .map_or(file, |directory| extracted_path(directory.path()));
+    let to = format!("/artifacts/{digest}{query}");
+    let artifact: Artifact = session.client.send_file(&to, &file).await?;
+    Ok(UploadedRelease {
+        url: artifact.binary_url,
+        binary_sha256: artifact.sha256.to_string(),
+        archive_sha256: (artifact.sha256 != digest).then(|| digest.to_string()),
+    })
+}
+
+/// Returns the file digest that the trusted repository lists for this version and platform. The
+/// digest identifies the file to upload from a local copy of the repository.
+///
+/// Returns `None` if `file` is neither a directory nor an archive, or if the version is not signed.
+async fn signed_digest(
+    session: &Session,
+    file: &Path,
+    version: &str,
+) -> Result<Option<Digest>, Failure> {
+    if !file.is_dir() && !File::open(file).is_ok_and(|file| archive::is_archive(&file)) {
+        return Ok(None);
+    }
+    let known: Releases = session.client.get("/releases").await?;
+    let mut releases = known.releases.into_iter();
+    let is_match = |release: &Release| {
+        version::is_same(&release.version, version) && release.platform == platform()
+    };
+    Ok(releases.find(is_match).map(|release| release.file_sha256))
+}
+
+/// Finds the release's file in the `targets` directory of a repository.
+fn find_in_repository(
+    repository: &Path,
+    version: &str,
+    signed_digest: Option<Digest>,
+) -> Result<PathBuf, Failure> {
+    let not_found = || {
+        let repository = repository.display();
+        Failure::usage(format!(
+            "{repository} contains no release {version} that is known to this cluster; \
+             run `aegis-updates release archive import {repository}`"
+        ))
+    };
+    let digest = signed_digest.ok_or_else(not_found)?.to_string();
+    let entries = std::fs::read_dir(repository.join("targets"));
+    let mut names = entries.into_iter().flatten().flatten();
+    let is_match = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(&digest);
+    let found = names.find(|entry| is_match(&entry.file_name()));
+    found.map(|entry| entry.path()).ok_or_else(not_found)
+}
+
+/// Extracts the file with the digest `wanted` into a temporary directory.
+///
+/// Returns `None` if it cannot be extracted. The whole archive is then uploaded, and the member
+/// reports which binary it contains.
+fn extract_by_digest(archive: &File, wanted: &Digest) -> Option<(TempDir, Digest)> {
+    let directory = tempfile::tempdir().ok()?;
+    let path = extracted_path(directory.path());
+    let extracted = archive::extract_by_digest(archive, &path, wanted).ok()??;
+    std::fs::rename(extracted.path, path).ok()?;
+    Some((directory, *wanted))
+}
+
+fn extracted_path(directory: &Path) -> PathBuf {
+    directory.join("program")
+}

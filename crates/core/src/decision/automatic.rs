@@ -1,0 +1,54 @@
+//! Starts plans automatically, if an administrator has enabled that: the rollback of a revoked
+//! release, or the roll of the newest signed one. Neither starts unless every node is healthy.
+
+use crate::base::ids::NodeName;
+use crate::fleet::node::Node;
+use crate::fleet::view::{ClusterView, Sample};
+use crate::policy::Reason;
+use crate::state_machine::commands::release::{roll_back_revoked, roll_newest};
+use crate::state_machine::commands::{Command, RollBackRevoked, RollNewest};
+use crate::state_machine::plan_start::check_ready_to_start;
+use crate::state_machine::state::State;
+
+/// Returns the automatic rollback or roll that can start now. A rollback takes priority.
+pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
+    let rollback = roll_back_revoked::due(state).map(|(plan, _)| RollBackRevoked { plan: plan.id });
+    let roll = || {
+        let sha256 = roll_newest::due(state)?.sha256;
+        Some(Command::RollNewest(RollNewest { sha256 }))
+    };
+    let due = rollback.map(Command::RollBackRevoked).or_else(roll)?;
+    let names = state.nodes.keys().cloned().collect();
+    check_ready_to_start(state, &names).ok()?;
+    unhealthy_nodes(state, |name| view.hosts.get(name)?.fresh_sample())
+        .next()
+        .is_none()
+        .then_some(due)
+}
+
+/// Returns a reason for each node that prevents an automatic start because it is unhealthy,
+/// unreachable, not ready or externally changed.
+pub fn unhealthy_nodes<'a>(
+    state: &'a State,
+    sample: impl Fn(&NodeName) -> Option<&'a Sample>,
+) -> impl Iterator<Item = Reason> {
+    let is_healthy = move |node: &&Node| {
+        let serves = sample(&node.name).is_some_and(|sample| sample.healthy && sample.ready);
+        serves && node.drifted.is_none()
+    };
+    let unhealthy_nodes = state.nodes.values().filter(move |node| !is_healthy(node));
+    unhealthy_nodes.map(|node| Reason::Unwell(node.name.clone()))
+}
+
+/// Returns the reasons that would currently keep the newest release from being rolled when its
+/// window opens.
+pub fn blockers(state: &State, view: &ClusterView) -> Vec<Reason> {
+    let Some((_, mut blockers)) = roll_newest::blockers(state) else {
+        return Vec::new();
+    };
+    blockers.retain(|reason| !matches!(reason, Reason::Outside(_)));
+    blockers.extend(unhealthy_nodes(state, |name| {
+        view.hosts.get(name)?.fresh_sample()
+    }));
+    blockers
+}

@@ -1,0 +1,41 @@
+//! Drives a rotation of the cluster's certificate authority (CA). The rotation advances when every
+//! member has completed the current phase.
+
+use super::wait_reasons;
+use super::wait_reasons::Wait;
+use crate::base::ids::NodeName;
+use crate::fleet::ca_rotation::Step;
+use crate::fleet::view::ClusterView;
+use crate::state_machine::commands::{AdvanceCaRotation, Command};
+use crate::state_machine::state::State;
+
+/// Returns the command that advances the rotation, if every member is ready.
+pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
+    let step = state.head.authority.as_ref()?.step;
+    let is_due = lagging_members(state, view, step).is_empty();
+    is_due.then(|| {
+        let ready = state.nodes.keys().cloned().collect();
+        Command::AdvanceCaRotation(AdvanceCaRotation { step, ready })
+    })
+}
+
+/// Describes a rotation in progress, naming the members that it is waiting for.
+pub fn wait(state: &State, view: &ClusterView) -> Option<Wait> {
+    let step = state.head.authority.as_ref()?.step;
+    Some(wait_reasons::ca_rotation(
+        step.phase,
+        &lagging_members(state, view, step),
+    ))
+}
+
+/// Returns the members that have not completed `step`. Unreachable members are included, because
+/// they may return with their old trust settings.
+fn lagging_members<'a>(state: &'a State, view: &ClusterView, step: Step) -> Vec<&'a NodeName> {
+    let has_done = |node: &NodeName| {
+        let host = view.hosts.get(node);
+        host.is_some_and(|host| {
+            host.fresh_sample().is_some() && host.ca_rotation_step == Some(step)
+        })
+    };
+    state.nodes.keys().filter(|node| !has_done(node)).collect()
+}

@@ -1,0 +1,206 @@
+//! Suggests commands that bring a cluster with mixed versions back to one version.
+//!
+//! A remedy either rolls back an earlier update or rolls out a release that some node already runs.
+//! The remedies most likely to succeed come first.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::wait_reasons::Help;
+use crate::base::digest::Digest;
+use crate::base::failure::Class;
+use crate::base::ids::{NodeName, PlanId};
+use crate::fleet::node::Node;
+use crate::plans::plan::{Plan, Status};
+use crate::plans::progress;
+use crate::plans::spec::{Binary, Release};
+use crate::plans::version::is_older;
+use crate::releases::quarantine::Quarantine;
+use crate::state_machine::commands::plan::roll_back_plan::targets;
+use crate::state_machine::no_return;
+use crate::state_machine::state::State;
+
+/// The most remedies to suggest. A longer list does not help during an incident.
+const REMEDIES_MAX: usize = 2;
+
+/// The kind of a remedy, ordered from most to least likely to end on one version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum RemedyRank {
+    /// Roll the newest plan's release again. It succeeded on every node that was not skipped.
+    Proven,
+    /// A rollback that leaves every node on the same binary.
+    FullRollback,
+    /// Roll a release that has not failed.
+    RollForward,
+    /// A rollback that leaves mixed versions.
+    PartialRollback,
+    /// Roll a release that has failed on a node before.
+    RetryFailed,
+}
+
+/// Returns the best remedies. `runs` is the binary that each node runs or would start. If
+/// `affected` is set, only remedies that change that node's binary are considered.
+pub fn suggest(
+    state: &State,
+    runs: &BTreeMap<&NodeName, Digest>,
+    affected: Option<&NodeName>,
+) -> Vec<Help> {
+    let updates = state.plans.values().rev();
+    let updates: Vec<&Plan> = updates
+        .filter(|plan| plan.is_update() && plan.status.is_final())
+        .collect();
+    let mut candidates: Vec<(RemedyRank, String, Help)> = Vec::new();
+    for plan in &updates {
+        let rollback_targets = targets(state, plan);
+        if rollback_targets.is_empty()
+            || affected.is_some_and(|node| !rollback_targets.contains_key(node))
+        {
+            continue;
+        }
+        let candidate = rollback_remedy(plan, &rollback_targets, runs);
+        // Suggest rolling back an older plan only if that ends on one version.
+        if candidate.0 == RemedyRank::FullRollback || candidates.is_empty() {
+            candidates.push(candidate);
+        }
+    }
+    for release in running_releases(&updates, runs) {
+        let quarantine = state.quarantine.get(&release.sha256);
+        let is_revoked = quarantine.is_some_and(Quarantine::is_revoked);
+        let suggest = affected.is_none_or(|node| runs.get(node) != Some(&release.sha256));
+        if suggest && !is_revoked && no_return::newer_irreversible_release(state, release).is_none()
+        {
+            candidates.push(roll_forward_remedy(state, &updates, release));
+        }
+    }
+    // The stable sort keeps equally ranked remedies newest first. Only the best one per version is
+    // kept.
+    candidates.sort_by_key(|(rank, _, _)| *rank);
+    let mut seen_versions = BTreeSet::new();
+    let candidates = candidates
+        .into_iter()
+        .filter(|(_, version, _)| seen_versions.insert(version.clone()));
+    candidates
+        .take(REMEDIES_MAX)
+        .map(|(_, _, help)| help)
+        .collect()
+}
+
+fn rollback_remedy(
+    plan: &Plan,
+    rollback_targets: &BTreeMap<NodeName, Binary>,
+    runs: &BTreeMap<&NodeName, Digest>,
+) -> (RemedyRank, String, Help) {
+    let after = runs
+        .iter()
+        .map(|(name, digest)| match rollback_targets.get(*name) {
+            Some(target) => target.digest,
+            None => *digest,
+        });
+    let after: BTreeSet<Digest> = after.collect();
+    let versions: BTreeSet<&str> = rollback_targets
+        .values()
+        .map(|target| target.version.as_str())
+        .collect();
+    let versions = versions.into_iter().collect::<Vec<_>>().join(" and ");
+    let rank = match after.len() {
+        1 => RemedyRank::FullRollback,
+        _ => RemedyRank::PartialRollback,
+    };
+    let everywhere = match rollback_targets.len() {
+        1 => String::new(),
+        count if count == runs.len() => " on all nodes".to_owned(),
+        count => format!(" on {count} nodes"),
+    };
+    let help = Help {
+        when: format!("to roll back to {versions}{everywhere}"),
+        command: format!("aegis-updates rollback {}", plan.id),
+    };
+    (rank, versions, help)
+}
+
+fn roll_forward_remedy(
+    state: &State,
+    updates: &[&Plan],
+    release: &Release,
+) -> (RemedyRank, String, Help) {
+    let version = &release.version;
+    let has_release =
+        |plan: &&&Plan| plan.release.as_ref().map(|other| other.sha256) == Some(release.sha256);
+    let newest = updates.iter().find(has_release);
+    let newest_id = updates.first().map_or(PlanId(0), |plan| plan.id);
+    let rank = match newest {
+        // Only the newest plan counts. An older release has been superseded since it succeeded.
+        Some(plan) if only_skipped_are_missing(plan) && plan.id == newest_id => RemedyRank::Proven,
+        _ if updates
+            .iter()
+            .filter(has_release)
+            .any(|plan| has_failed(plan)) =>
+        {
+            RemedyRank::RetryFailed
+        }
+        _ => RemedyRank::RollForward,
+    };
+    let is_newer = |node: &Node| {
+        let running = node.database.version.as_deref().unwrap_or_default();
+        is_older(version, running)
+    };
+    // The installed file differs from the running binary after an interrupted swap or an external
+    // change. The running binary is then the rollback target.
+    let differs = |node: &Node| {
+        let installed = node.database.installed;
+        node.database
+            .digest
+            .is_some_and(|runs| Some(runs) != installed)
+    };
+    if state.quarantine.contains_key(&release.sha256) {
+        let help = Help {
+            when: format!("to allow {version} to be rolled again"),
+            command: format!("aegis-updates release unquarantine {version} --reason TEXT"),
+        };
+        return (rank, version.to_string(), help);
+    }
+    let mut command = format!("aegis-updates roll {version}");
+    if state.nodes.values().any(is_newer) {
+        command.push_str(" --allow-downgrade");
+    }
+    if state.nodes.values().any(differs) {
+        command.push_str(" --allow-drift");
+    }
+    let when = match rank {
+        RemedyRank::RetryFailed => format!("to retry {version} on all nodes"),
+        _ => format!("to roll {version} to all nodes"),
+    };
+    (rank, version.to_string(), Help { when, command })
+}
+
+/// Returns the releases of earlier plans that some node runs. `roll VERSION` can find these without
+/// a URL.
+fn running_releases<'a>(
+    updates: &[&'a Plan],
+    runs: &BTreeMap<&NodeName, Digest>,
+) -> Vec<&'a Release> {
+    let mut seen = BTreeSet::new();
+    let releases = updates.iter().filter_map(|plan| plan.release.as_ref());
+    let runs: BTreeSet<&Digest> = runs.values().collect();
+    releases
+        .filter(|release| runs.contains(&release.sha256) && seen.insert(release.sha256))
+        .collect()
+}
+
+fn only_skipped_are_missing(plan: &Plan) -> bool {
+    let done = |node: &progress::Progress| {
+        matches!(
+            node.status,
+            progress::Status::Updated | progress::Status::Skipped { .. }
+        )
+    };
+    plan.nodes.values().all(done)
+}
+
+/// Returns whether the plan failed or was rolled back without an operator's request, which suggests
+/// a faulty release.
+fn has_failed(plan: &Plan) -> bool {
+    let rollback_class = plan.rollback.as_ref().map(|turn| turn.class);
+    let is_manual = rollback_class == Some(Class::ManualRollbackRequested);
+    let failed = matches!(plan.status, Status::Failed | Status::RolledBack);
+    failed && !is_manual
+}

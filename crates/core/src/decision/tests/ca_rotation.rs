@@ -1,0 +1,34 @@
+//! Tests that a CA rotation advances once every member has completed the phase, regardless of
+//! active plans.
+
+use super::fixture::{Fixture, name};
+use crate::base::digest::Digest;
+use crate::decision::ca_rotation::wait;
+use crate::fleet::ca_rotation::{CaRotation, Phase, Step};
+use crate::state_machine::commands::{AdvanceCaRotation, Command};
+
+#[test]
+fn rotation_waits_for_unreachable_or_lagging_members() {
+    let authority = Digest::of(b"new");
+    let (before, step) = (Phase::Trust, Phase::Show);
+    let [before, step] = [before, step].map(|phase| Step { authority, phase });
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().cancelling = true;
+    fixture.state.head.authority = Some(CaRotation {
+        certificate_pem: String::new(),
+        step,
+    });
+    for number in 1..=3 {
+        fixture.host(number).ca_rotation_step = Some(step);
+    }
+    let advance = Command::AdvanceCaRotation(AdvanceCaRotation {
+        step,
+        ready: [1, 2, 3].map(name).into(),
+    });
+    assert_eq!(fixture.decide().proposal, Some(advance));
+    fixture.host(2).ca_rotation_step = Some(before);
+    fixture.set_unreachable(3, 0);
+    assert_eq!(fixture.decide().proposal, None);
+    let wait = wait(&fixture.state, &fixture.view).unwrap();
+    assert!(wait.detail.ends_with("yet: n2, n3"), "{}", wait.detail);
+}

@@ -1,0 +1,232 @@
+//! Tests of how the leader handles nodes that miss a deadline, stay unhealthy or become
+//! unreachable.
+
+use super::fixture::{Fixture, name};
+use crate::base::digest::Digest;
+use crate::base::duration::Millis;
+use crate::base::failure::Class;
+use crate::base::ids::PlanId;
+use crate::base::limits::{ISOLATED_AFTER, PERMIT_WAIT, RECONNECT_GRACE};
+use crate::fleet::intent::{Goal, Permit, PermitKind};
+use crate::fleet::node::ReportedResult;
+use crate::fleet::observation::IntentResult;
+use crate::plans::deadlines::Deadlines;
+use crate::plans::plan::{Direction, Status as Plan};
+use crate::plans::progress::{Status, Step};
+use crate::plans::spec::Binary;
+use crate::state_machine::commands::{Command, FailNode, RecordUnreachable};
+
+/// Returns the node that the leader proposes to fail, and the failure class.
+fn failed(fixture: &Fixture) -> Option<(String, Class)> {
+    match fixture.decide().proposal {
+        Some(Command::FailNode(FailNode { node, class, .. })) => Some((node.to_string(), class)),
+        _ => None,
+    }
+}
+
+/// Returns a cluster in which `n2` has this status and a matching intent that its host has not
+/// completed.
+fn with_status(status: Status) -> Fixture {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().strategy.deadlines = deadlines();
+    let granted = fixture.decide().proposal.expect("a grant");
+    fixture.commit(granted);
+    let is_rollback = matches!(status, Status::RollingBack { .. });
+    if is_rollback {
+        fixture.begin_rollback();
+    }
+    let target = Binary {
+        version: "1.0.0".to_owned(),
+        digest: Digest::of(b"old"),
+    };
+    let intent = fixture.node(2).intent.as_mut().expect("an intent");
+    match status {
+        Status::Pending | Status::Staging => {
+            intent.goal = Goal::Stage {
+                target,
+                url: None,
+                allow_drift: false,
+                back_up_data: false,
+            }
+        }
+        Status::RollingBack { .. } => {
+            intent.goal = Goal::Rollback {
+                target,
+                marked: false,
+                keeps_writes: false,
+            }
+        }
+        _ => {}
+    }
+    fixture.progress(2).status = status;
+    fixture
+}
+
+/// Returns distinct deadlines, none of which is a sum of others, so that a test detects a mix-up.
+fn deadlines() -> Deadlines {
+    Deadlines {
+        staging: Millis(1_000_001),
+        drain_grace: Millis(1_000_010),
+        drain: Millis(1_000_100),
+        flush: Millis(1_001_000),
+        backup: Millis(1_010_000),
+        stop: Millis(1_100_000),
+        start: Millis(2_000_000),
+        restart_retries: 2,
+        verify: Millis(3_000_000),
+        rejoin: Millis(4_000_000),
+        ready_settle: Millis(4_000_001),
+        soak: Millis(5_000_000),
+        health_grace: Millis(5_000_001),
+        ..Deadlines::default()
+    }
+}
+
+/// Sets the time that `n2` has spent in its current step, in milliseconds.
+fn set_elapsed(fixture: &mut Fixture, spent: u64) {
+    fixture.progress(2).since_run_ms = 0;
+    fixture.state.head.clock.run_ms = spent;
+}
+
+#[test]
+fn step_fails_after_deadline_plus_reconnect_grace() {
+    let of = |step| Status::Updating { step };
+    let back = |step| Status::RollingBack { step };
+    let cases = [
+        (Status::Pending, 1_000_001, Class::StagingFailed),
+        (Status::Staging, 1_000_001, Class::StagingFailed),
+        (of(None), 2 * PERMIT_WAIT.0, Class::DrainFailed),
+        (of(Some(Step::Draining)), 2_000_110, Class::DrainFailed),
+        (of(Some(Step::Flushing)), 1_001_000, Class::FlushFailed),
+        (of(Some(Step::BackingUp)), 2 * 1_010_000, Class::ApplyFailed),
+        (
+            of(Some(Step::Swapping)),
+            1_010_000 + 1_000_010 + PERMIT_WAIT.0,
+            Class::ApplyFailed,
+        ),
+        (
+            of(Some(Step::Restarting)),
+            7_100_000,
+            Class::LauncherActivationFailed,
+        ),
+        (
+            of(Some(Step::Verifying)),
+            3_000_000,
+            Class::HealthGateFailed,
+        ),
+        (of(Some(Step::Rejoining)), 8_000_001, Class::RejoinFailed),
+        (
+            of(Some(Step::Soaking)),
+            100_000_010,
+            Class::HealthGateFailed,
+        ),
+        (back(Some(Step::Flushing)), 1_001_000, Class::FlushFailed),
+    ];
+    for (status, deadline, class) in cases {
+        let mut fixture = with_status(status.clone());
+        set_elapsed(&mut fixture, deadline + RECONNECT_GRACE.0);
+        assert_eq!(failed(&fixture), None, "{status:?}");
+        set_elapsed(&mut fixture, deadline + RECONNECT_GRACE.0 + 1);
+        let wanted = Some(("n2".to_owned(), class));
+        assert_eq!(failed(&fixture), wanted, "{status:?}");
+    }
+}
+
+#[test]
+fn deadline_ignores_finished_unreachable_and_paused_nodes() {
+    let late = || {
+        let mut fixture = with_status(Status::Updating {
+            step: Some(Step::Verifying),
+        });
+        set_elapsed(&mut fixture, 3_000_000 + RECONNECT_GRACE.0 + 1);
+        fixture
+    };
+    assert!(failed(&late()).is_some());
+    let mut answered = late();
+    answered.node(2).result = Some(ReportedResult {
+        answer: IntentResult::Reverted,
+        acted: false,
+    });
+    assert_eq!(failed(&answered), None);
+    let mut unreachable = late();
+    unreachable.set_unreachable(2, 1);
+    assert_eq!(failed(&unreachable), None);
+    let mut paused = late();
+    paused.plan().status = Plan::Paused {
+        of: Direction::Forward,
+        quorum_lost: false,
+    };
+    paused.node(2).open_permits = vec![restart_permit(&paused)];
+    assert_eq!(failed(&paused), None);
+}
+
+/// Returns a restart permit for `n2`, which keeps a pause from reverting the node.
+fn restart_permit(fixture: &Fixture) -> Permit {
+    Permit {
+        generation: fixture.state.node(&name(2)).expect("a node").generation,
+        kind: PermitKind::Restart,
+        attempt: 1,
+    }
+}
+
+#[test]
+fn only_updated_nodes_fail_for_staying_unhealthy() {
+    let unhealthy = || {
+        let mut fixture = Fixture::with_nodes(3);
+        let grace = fixture.plan().strategy.deadlines.health_grace;
+        fixture.set_unhealthy(2, grace.0 + 1);
+        fixture
+    };
+    assert_eq!(failed(&unhealthy()), None);
+    let mut updated = unhealthy();
+    updated.mark_updated([2]);
+    let wanted = Some(("n2".to_owned(), Class::HealthGateFailed));
+    assert_eq!(failed(&updated), wanted);
+    updated.begin_rollback();
+    assert_eq!(failed(&updated), None);
+}
+
+#[test]
+fn reachability_changes_are_recorded_once() {
+    let mut fixture = Fixture::with_nodes(3);
+    let reachable_host = fixture.host(2).clone();
+    let note = |fixture: &Fixture, is_reachable| {
+        let (plan, node) = (PlanId(1), name(2));
+        let note = RecordUnreachable {
+            plan,
+            node,
+            is_heard: is_reachable,
+        };
+        assert_eq!(
+            fixture.decide().proposal,
+            Some(Command::RecordUnreachable(note.clone()))
+        );
+        Command::RecordUnreachable(note)
+    };
+    fixture.set_unreachable(2, ISOLATED_AFTER.0);
+    assert_eq!(fixture.decide().proposal, None);
+    fixture.set_unreachable(2, ISOLATED_AFTER.0 + 1);
+    let lost = note(&fixture, false);
+    fixture.commit(lost);
+    assert_eq!(fixture.decide().proposal, None);
+    // Mark the nodes as updated, or a grant would take priority.
+    fixture.progress(2).status = Status::Updated;
+    fixture.mark_updated([1, 3]);
+    *fixture.host(2) = reachable_host;
+    let back = note(&fixture, true);
+    fixture.commit(back);
+    assert_eq!(fixture.progress(2).unreachable_since_run_ms, None);
+}
+
+/// The leader must allow for the data-directory copy, or it would fail a node that is still within
+/// its host's deadline.
+#[test]
+fn data_copy_extends_restart_deadline() {
+    let step = Some(Step::Restarting);
+    let mut fixture = with_status(Status::Updating { step });
+    fixture.plan().strategy.deadlines.backup = Millis::seconds(100_000);
+    fixture.state.head.clock.run_ms += 90_000_000;
+    assert!(failed(&fixture).is_some());
+    fixture.plan().release.as_mut().unwrap().back_up_data = true;
+    assert_eq!(failed(&fixture), None);
+}

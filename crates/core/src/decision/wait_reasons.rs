@@ -1,0 +1,510 @@
+//! The text of the conditions that delay a plan or need an operator.
+//!
+//! Each function builds a `Wait` with a description, what happens next and suggested commands. The
+//! other modules of `decision` determine when each one applies.
+
+use std::collections::BTreeSet;
+
+use semver::Version;
+
+pub use super::wait::{Help, Wait, WaitKind};
+use crate::access::replacement::Replacement;
+use crate::base::ids::{NodeName, PlanId};
+use crate::base::text::format_names;
+use crate::fleet::ca_rotation::Phase;
+use crate::plans::gates::BlockedGate;
+use crate::plans::plan::Plan;
+use crate::plans::progress::Step;
+use crate::plans::spec::Kind;
+use crate::plans::window::Window;
+use crate::policy::Reason;
+use crate::releases::quarantine::Quarantine;
+use crate::releases::repository::Dispute;
+use crate::state_machine::commands::release::roll_back_revoked::RollbackTiming;
+
+pub fn not_leading() -> Wait {
+    let detail = "this member is not the leader, or was only just elected";
+    Wait::new(WaitKind::Passing, "not_leading", None, detail)
+        .then("the leader decides the next step")
+}
+
+pub fn no_leader(code: &str, why: &str) -> Wait {
+    let detail = format!("no leader is available: {why}");
+    Wait::new(WaitKind::Passing, code, None, detail)
+        .then("the plan continues when a majority of the daemons is reachable")
+        .help("on each unreachable host", "systemctl start aegis-updates")
+}
+
+/// `unreachable` lists the hosts that did not respond, and `why` is the error from one of them.
+pub fn no_quorum(unreachable: &[&str], why: Option<&str>) -> Wait {
+    let detail = if unreachable.is_empty() {
+        "all daemons are reachable, but no leader has been elected yet".to_owned()
+    } else {
+        let why = why.map_or_else(String::new, |why| format!(" ({why})"));
+        format!("no response from {}{why}", format_names(unreachable))
+    };
+    Wait::new(WaitKind::Offer, "no_quorum", None, detail)
+        .then("plans continue when a majority of the daemons is reachable")
+        .help("on each unreachable host", "systemctl start aegis-updates")
+        .help(
+            "if their addresses changed, once per node",
+            "aegis-updates cluster moved NODE HOST:PORT",
+        )
+        .help(
+            "only if a majority of the hosts is permanently lost",
+            "aegis-updates cluster recover",
+        )
+}
+
+/// `voter` is the only voter, whose host must be up.
+pub fn two_nodes(voter: &str) -> Wait {
+    let detail =
+        format!("a two-node cluster has one voter: no roll can run while {voter}'s host is down");
+    Wait::new(WaitKind::Offer, "two_nodes", None, detail)
+        .help("to add a third node, on its host", "aegis-updates adopt")
+}
+
+pub fn new_settings(nodes: &[&str]) -> Wait {
+    let names = format_names(nodes);
+    let detail = format!("the next restart or roll applies changed settings to {names}");
+    Wait::new(WaitKind::Offer, "new_settings", None, detail).help(
+        "to apply them now",
+        format!("aegis-updates restart --nodes {}", nodes.join(",")),
+    )
+}
+
+pub fn staging(plan: &Plan, node: &NodeName, for_ms: u64) -> Wait {
+    /// Most downloads finish within this time.
+    const TYPICAL_MS: u64 = 20_000;
+    let wait = Wait::transient("staging", node, format!("{node} is fetching the release"))
+        .then("the first update starts when every node has the release")
+        .since(for_ms);
+    let edit_command = format!("aegis-updates plan edit {} --url URL", plan.id);
+    if plan.is_update() && for_ms > TYPICAL_MS {
+        wait.help("to fetch it from a faster mirror", edit_command)
+    } else {
+        wait
+    }
+}
+
+/// Describes the current step of a node that has a grant.
+pub fn describe_step(step: Option<Step>) -> &'static str {
+    step.map_or("next in line", Step::description)
+}
+
+/// `health_error` is the database's last failed health response. It is shown only in steps in which
+/// the database should be healthy.
+pub fn host_working(node: &NodeName, step: Option<Step>, health_error: Option<&str>) -> Wait {
+    let detail = match health_error.filter(|_| step >= Some(Step::Verifying)) {
+        Some(health_error) => {
+            format!("{node} has restarted but is not healthy yet: {health_error}")
+        }
+        None => format!("{node} is {}", describe_step(step)),
+    };
+    Wait::transient("host_working", node, detail)
+}
+
+/// The node runs the new release, but a check from its host's configuration file fails.
+pub fn host_check_failing(node: &NodeName, what: &str) -> Wait {
+    Wait::transient("host_working", node, format!("{node} is serving, but {what}"))
+        .then(format!(
+            "no other node is updated until this is resolved. The checks are defined in config.toml on {node}, which is reread for each attempt"
+        ))
+        .help("to roll back instead", "aegis-updates rollback")
+}
+
+/// The queried member was restored from an older copy of its data.
+pub fn outdated(node: &NodeName) -> Wait {
+    let detail = format!(
+        "{node} was restored from an older copy and must rejoin the cluster. The state shown here is stale. Its database keeps running"
+    );
+    Wait::new(
+        WaitKind::NeedsPerson,
+        "outdated_member",
+        Some(node.to_string()),
+        detail,
+    )
+    .help(
+        "first, on another host",
+        format!("aegis-updates cluster remove {node}"),
+    )
+    .help("then, there", "aegis-updates cluster join-token > FILE")
+    .help(
+        "finally, on this host, with its daemon stopped",
+        "aegis-updates cluster join --join-token-file FILE",
+    )
+}
+
+/// `left_ms` is the time until the drain ends.
+pub fn drained(node: &NodeName, left_ms: u64) -> Wait {
+    let detail = format!("{node} is drained, and its host is ready for maintenance");
+    Wait::transient("drained", node, detail)
+        .then("the node returns to rotation automatically")
+        .within(left_ms)
+        .help(
+            "to return it to rotation now",
+            format!("aegis-updates node undrain {node}"),
+        )
+}
+
+/// The plan is waiting for an unreachable host. `next` is what its strategy will do, and
+/// `can_be_skipped` is whether skipping the node would let it continue.
+pub fn host_unreachable(node: &NodeName, next: &str, can_be_skipped: bool) -> Wait {
+    let detail = format!("the plan is waiting for {node}, whose daemon is unreachable");
+    let wait = Wait::transient("host_silent", node, detail).then(next);
+    if can_be_skipped {
+        wait.help_unreachable_host(node).help(
+            "to continue without it",
+            format!("aegis-updates node skip {node}"),
+        )
+    } else {
+        wait.help_unreachable_host(node)
+    }
+}
+
+/// Returns a wait for each safety check that blocks `node`, the next to be updated. An override is
+/// suggested only if every blocking check can be overridden.
+pub fn gates<'a>(
+    plan: PlanId,
+    node: &'a NodeName,
+    blocked: &'a [BlockedGate],
+) -> impl Iterator<Item = Wait> + 'a {
+    let can_override = blocked.iter().all(|check| check.gate.can_be_overridden());
+    blocked.iter().map(move |check| {
+        let code = format!("gate_{}", check.gate);
+        let detail = format!("{node} is next but is blocked: {}", check.detail);
+        let mut wait = Wait::transient(&code, node, detail)
+            .then("the plan continues as soon as this check passes");
+        if check.gate.is_opt_in() {
+            // The plan's author requested this wait and it can be long, so show it with the
+            // cluster's status.
+            wait.kind = WaitKind::Offer;
+        }
+        let override_command = || {
+            format!(
+                "aegis-updates plan override {plan} {} --reason TEXT",
+                check.gate
+            )
+        };
+        if can_override {
+            wait.help("to override the check", override_command())
+        } else {
+            wait
+        }
+    })
+}
+
+pub fn slot_holder_unreachable(node: &NodeName) -> Wait {
+    let detail = format!("{node} became unreachable while a plan had it out of rotation");
+    Wait::transient("slot_held_by_silent", node, detail)
+        .then("the plan continues when that daemon is reachable again")
+        .help_unreachable_host(node)
+}
+
+pub fn rollback_notice(plan: &Plan) -> Wait {
+    let why = plan.detail.as_deref().unwrap_or("quorum was lost");
+    Wait::transient("rollback_notice", &plan.id, why)
+        .then("every updated node is rolled back")
+        .help(
+            "to prevent the rollback",
+            format!("aegis-updates plan pause {}", plan.id),
+        )
+}
+
+pub fn no_return(plan: &Plan) -> Wait {
+    let target_versions = target_versions(plan);
+    let detail = if plan.past_no_return {
+        format!("past the point of no return: {target_versions} changes the data irreversibly")
+    } else {
+        format!(
+            "{target_versions} changes the data irreversibly: a rollback is possible only until the first node restarts"
+        )
+    };
+    Wait::new(WaitKind::Offer, "no_return", None, detail)
+}
+
+pub fn cancelling(plan: &Plan) -> Wait {
+    let detail = "the plan is being cancelled; any node in progress is finished first";
+    Wait::transient("cancelling", &plan.id, detail)
+        .then("the plan then ends")
+        .help(
+            "to roll it back now",
+            format!("aegis-updates rollback {}", plan.id),
+        )
+}
+
+pub fn needs_operator(node: &NodeName, why: &str) -> Wait {
+    let detail = format!("{node} did not recover: {why}");
+    Wait::transient("needs_operator", node, detail)
+        .then("the plan ends when no node is in progress")
+}
+
+/// `by` lists those who have approved. `missing` lists the specific approvers who are still
+/// required.
+pub fn not_approved(plan: PlanId, needed: usize, by: &[String], missing: &[String]) -> Wait {
+    let left = match needed.saturating_sub(by.len()) {
+        _ if !missing.is_empty() => format!("approval from {}", missing.join(" and ")),
+        1 => "one approval from another approver".to_owned(),
+        more => format!("{more} approvals"),
+    };
+    let detail = if by.is_empty() {
+        format!("{plan} needs {left}")
+    } else {
+        format!("{plan} needs {left}; approved by {}", by.join(" and "))
+    };
+    let subject = Some(plan.to_string());
+    let approve = format!("aegis-updates plan approve {plan} --key FILE --token-file FILE");
+    Wait::new(WaitKind::Offer, "not_approved", subject, detail)
+        .help("to approve it", approve)
+        .help("to cancel it", format!("aegis-updates plan cancel {plan}"))
+}
+
+pub fn not_executed(plan: PlanId) -> Wait {
+    let detail = format!("{plan} was created but has not been started");
+    let subject = Some(plan.to_string());
+    Wait::new(WaitKind::Offer, "not_executed", subject, detail)
+        .then("the plan expires unless it is started")
+        .help("to start it", format!("aegis-updates plan execute {plan}"))
+        .help("to cancel it", format!("aegis-updates plan cancel {plan}"))
+}
+
+/// A pending plan cannot start until another plan ends.
+pub fn behind(plan: PlanId, live: PlanId) -> Wait {
+    let detail = format!("{plan} was created and can be started after {live} ends");
+    let subject = Some(plan.to_string());
+    Wait::new(WaitKind::Offer, "not_executed", subject, detail)
+        .then("it does not start automatically")
+        .help("to wait", format!("aegis-updates watch {live}"))
+        .help("afterwards", format!("aegis-updates plan execute {plan}"))
+}
+
+/// `serves` is the result of the leader's own probe of the database.
+pub fn daemon_unreachable(node: &NodeName, serves: Option<bool>) -> Wait {
+    let detail = match serves {
+        Some(true) => format!("the daemon on {node} is unreachable; its database is still serving"),
+        Some(false) => {
+            format!("the daemon and the database on {node} are both unreachable")
+        }
+        None => format!("the daemon on {node} is unreachable"),
+    };
+    Wait::needs_operator("daemon_silent", node, detail).help_unreachable_host(node)
+}
+
+pub fn state_diverged(node: &NodeName) -> Wait {
+    let detail = format!("the cluster state on {node} has diverged from the other members");
+    Wait::needs_operator("other_records", node, detail)
+        .then("its disk may be damaged, so it should rejoin the cluster")
+        .help(
+            "first, remove it",
+            format!("aegis-updates cluster remove {node}"),
+        )
+        .help(
+            format!(
+                "then, on {node}, stop the daemon, clear its node.data_dir and use a new join token"
+            ),
+            "aegis-updates cluster join --join-token-file FILE",
+        )
+}
+
+pub fn database_down(node: &NodeName, why: &str) -> Wait {
+    let detail = format!("the database on {node} is unhealthy: {why}");
+    Wait::needs_operator("database_down", node, detail)
+        .help(format!("on {node}, to diagnose it"), "aegis-updates doctor")
+}
+
+pub fn drifted(node: &NodeName, what: &str) -> Wait {
+    let detail = format!("{node} was changed outside aegis-updates: {what}");
+    Wait::needs_operator("drifted", node, detail).help(
+        "if the change was intended",
+        format!("aegis-updates node accept {node}"),
+    )
+}
+
+/// `what` is the host's own message, which includes the remedy.
+pub fn host_trouble(node: &NodeName, what: &str) -> Wait {
+    Wait::needs_operator("host_trouble", node, format!("{node}: {what}"))
+}
+
+pub fn out_of_rotation(node: &NodeName) -> Wait {
+    let detail = format!("{node} is healthy but out of rotation");
+    Wait::transient("out_of_balancer", node, detail)
+        .then("its daemon returns it to rotation automatically")
+}
+
+/// `versions` describes which nodes run which version. `on_purpose` is set if they differ only by
+/// scope.
+pub fn mixed_versions(versions: &str, on_purpose: bool) -> Wait {
+    let (kind, detail) = if on_purpose {
+        (
+            WaitKind::Offer,
+            format!("versions differ by scope: {versions}"),
+        )
+    } else {
+        let detail = format!("nodes are running different versions: {versions}");
+        (WaitKind::NeedsPerson, detail)
+    };
+    Wait::new(kind, "mixed", None, detail)
+}
+
+/// `blockers` are the reasons that the release will not be rolled automatically in `window`.
+pub fn release_available(version: &Version, window: Option<&Window>, blockers: &[Reason]) -> Wait {
+    let detail = format!("release {version} is available");
+    let wait = Wait::new(WaitKind::Offer, "released", None, detail);
+    let reasons: Vec<String> = blockers.iter().map(ToString::to_string).collect();
+    let wait = match window {
+        Some(_) if !blockers.is_empty() => wait.then(format!(
+            "it will not be rolled automatically: {}",
+            reasons.join("; ")
+        )),
+        Some(window) => wait.then(format!("it will be rolled automatically: {window} (UTC)")),
+        None => wait,
+    };
+    wait.help("to roll it", format!("aegis-updates roll {version}"))
+}
+
+/// `nodes` still run a revoked release. `leaving` lists those that will be rolled back
+/// automatically, and when.
+pub fn revoked(
+    quarantine: &Quarantine,
+    nodes: &[&NodeName],
+    leaving: &[(NodeName, RollbackTiming<'_>)],
+) -> Wait {
+    let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
+    let run = if names.len() == 1 { "is" } else { "are" };
+    let (names, version) = (format_names(&names), &quarantine.version);
+    let detail = format!("{names} {run} running {version}, which is blocked: {quarantine}");
+    let wait = Wait::new(WaitKind::NeedsPerson, "revoked", None, detail);
+    let Some((_, first)) = leaving.first() else {
+        return wait;
+    };
+    let same_time = leaving.iter().filter(|(_, when)| when == first);
+    let same_time: Vec<&str> = same_time.map(|(node, _)| node.as_str()).collect();
+    let when = match first {
+        RollbackTiming::Immediately => "as soon as every node is healthy".to_owned(),
+        RollbackTiming::Within(window) => format!("{window} (UTC)"),
+    };
+    wait.then(format!(
+        "it will be rolled back automatically on {}: {when}",
+        format_names(&same_time)
+    ))
+}
+
+pub fn disputed(Dispute { version, builder }: &Dispute) -> Wait {
+    let detail =
+        format!("release {version} is blocked: {builder} built a different binary from its source");
+    Wait::new(WaitKind::NeedsPerson, "builders_disagree", None, detail).help(
+        "after you notify the release's signer",
+        format!("aegis-updates release quarantine {version} --reason TEXT"),
+    )
+}
+
+pub const REPLACING_CA: &str = "replacing_ca";
+
+/// `behind` lists the members that have not completed the phase or are unreachable.
+pub fn ca_rotation(phase: Phase, behind: &[&NodeName]) -> Wait {
+    let (each, then) = match phase {
+        Phase::Trust => ("trusts the new CA", "next, the members switch certificates"),
+        Phase::Show => (
+            "presents a certificate from the new CA",
+            "next, the members stop trusting the old CA",
+        ),
+        Phase::Drop => (
+            "has dropped the old CA",
+            "the old CA's key then grants no access",
+        ),
+    };
+    let names: Vec<&str> = behind.iter().map(|node| node.as_str()).collect();
+    let detail = if names.is_empty() {
+        format!("the CA is being rotated; every member {each}")
+    } else {
+        let names = format_names(&names);
+        format!("the CA is being rotated; not every member {each} yet: {names}")
+    };
+    let wait = Wait::new(WaitKind::Passing, REPLACING_CA, None, detail).then(then);
+    match behind.first() {
+        None => wait,
+        Some(node) => wait
+            .help(
+                format!("on {node}, to find the cause"),
+                "journalctl -u aegis-updates",
+            )
+            .help(
+                "if a member is permanently lost",
+                "aegis-updates cluster remove NODE",
+            ),
+    }
+}
+
+pub fn held(detail: &str) -> Wait {
+    let wait = Wait::new(WaitKind::Offer, "held", None, detail);
+    let end = "aegis-updates cluster release-hold";
+    wait.help("to release your own hold", end).help(
+        "to release another operator's hold",
+        format!("{end} --of NAME"),
+    )
+}
+
+pub fn admin_replacement(
+    Replacement {
+        old, new, epoch, ..
+    }: &Replacement,
+) -> Wait {
+    let detail = format!("administrator {old} will be replaced by {new} at identity epoch {epoch}");
+    Wait::new(WaitKind::Offer, "admin_replacement", None, detail)
+        .help("to show the current epoch", "aegis-updates epoch show")
+}
+
+pub fn observe_only(nodes: &[&str]) -> Wait {
+    let detail = format!(
+        "observe-only (adopted but not armed): {}",
+        format_names(nodes)
+    );
+    Wait::new(WaitKind::Offer, "watched", None, detail).help(
+        "to allow plans to update them",
+        format!("aegis-updates node arm {}", nodes.join(" ")),
+    )
+}
+
+/// Describes a plan, such as `the roll to 1.2.0`.
+pub fn describe_plan(plan: &Plan) -> String {
+    match plan.kind {
+        Kind::Update => format!("the roll to {}", target_versions(plan)),
+        Kind::Restart => "the restart".to_owned(),
+        Kind::Drain => "the drain".to_owned(),
+        Kind::Rollback => format!("the rollback to {}", target_versions(plan)),
+    }
+}
+
+/// Describes what a failed node is rolled back to: a version or, in a restart, its previous
+/// settings.
+pub fn describe_rollback_target(plan: &Plan) -> String {
+    match plan.kind {
+        Kind::Restart => "the previous settings".to_owned(),
+        Kind::Update | Kind::Drain | Kind::Rollback => previous_versions(plan),
+    }
+}
+
+/// Returns the plan's target version. A rollback plan can have several.
+pub fn target_versions(plan: &Plan) -> String {
+    if let Some(release) = &plan.release {
+        return release.version.to_string();
+    }
+    let targets = plan.nodes.values().filter_map(|node| node.target.as_ref());
+    let versions: BTreeSet<&str> = targets.map(|target| target.version.as_str()).collect();
+    versions.into_iter().collect::<Vec<_>>().join(" and ")
+}
+
+/// Returns the versions that the nodes ran before the plan, or `?` if no host has reported one.
+pub fn previous_versions(plan: &Plan) -> String {
+    let release = plan.release.as_ref().map(|release| release.sha256);
+    let targets = plan.nodes.values();
+    let targets = targets.filter_map(|node| node.rollback_target.as_ref());
+    // Ignore nodes that already ran the release.
+    let targets = targets.filter(|target| Some(target.digest) != release);
+    let versions: BTreeSet<&str> = targets.map(|target| target.version.as_str()).collect();
+    if versions.is_empty() {
+        "?".to_owned()
+    } else {
+        versions.into_iter().collect::<Vec<_>>().join(" and ")
+    }
+}

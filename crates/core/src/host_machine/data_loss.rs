@@ -1,0 +1,86 @@
+//! Prevents an automatic rollback from discarding client writes.
+//!
+//! With `--back-up-data`, the host copies the data directory before the new release starts, and
+//! starting the old binary restores that copy. Any writes since the copy are then lost, so only an
+//! operator may request such a rollback (I18).
+//!
+//! The cluster pauses a plan if it knows of such writes. The host checks too, because the cluster
+//! can miss them if the host was unreachable or returned its node to rotation in the meantime.
+
+use serde::{Deserialize, Serialize};
+
+use super::action::DataCopy;
+use super::context::StepContext;
+use super::ledger::Work;
+use crate::base::digest::Digest;
+use crate::base::ids::PlanId;
+use crate::fleet::intent::Goal;
+use crate::fleet::observation::Database;
+
+/// The newest data-directory copy. Starting the binary `of` restores it, in any plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataCopyRecord {
+    pub of: Digest,
+    pub plan: PlanId,
+    /// A different binary has served clients since the copy was made.
+    pub is_outdated: bool,
+}
+
+impl StepContext<'_> {
+    /// Records the copy that the current work makes. A retried node keeps the record of its first
+    /// attempt, so that `is_outdated` is not reset.
+    pub fn record_data_copy(&mut self) {
+        if let Some(DataCopy { of, plan, .. }) = self.work().and_then(Work::data_copy) {
+            let is_same = |known: &DataCopyRecord| (known.of, known.plan) == (of, plan);
+            let existing = self.ledger.copied.filter(is_same);
+            self.ledger.copied = existing.or(Some(DataCopyRecord {
+                of,
+                plan,
+                is_outdated: false,
+            }));
+        }
+    }
+
+    /// Marks the copy as outdated once another binary can serve clients, and forgets it once its
+    /// own binary is running again.
+    ///
+    /// This runs in the same call that makes the node ready. The flag is therefore persisted before
+    /// any client can write, and a crash cannot hide those writes.
+    pub fn track_client_writes(&mut self) {
+        let (Some(copied), Some(probe)) = (&mut self.ledger.copied, &self.memory.probe) else {
+            return;
+        };
+        let Database {
+            digest, installed, ..
+        } = probe.database;
+        let is_fresh = probe.at_ms >= self.memory.changed_ms && !self.ledger.swapped;
+        if digest.or(installed) != Some(copied.of) {
+            copied.is_outdated |= self.ledger.ready && probe.reports_healthy;
+        } else if is_fresh && digest == installed {
+            self.ledger.copied = None;
+        }
+    }
+
+    /// Whether rolling back to `target` would discard client writes without an operator having
+    /// requested it.
+    pub fn rollback_loses_writes(&self, target: Digest) -> bool {
+        let is_requested = matches!(
+            self.work().map(|work| &work.intent.goal),
+            Some(Goal::Rollback {
+                keeps_writes: false,
+                ..
+            })
+        );
+        self.start_loses_writes(target) && !is_requested
+    }
+
+    /// Whether starting `program` would restore a copy that lacks later client writes.
+    ///
+    /// The host never starts such a binary automatically. For example, a rollback can install the
+    /// old binary and then fail to stop the new process. If that process crashes a day later,
+    /// starting the installed file would discard the day's writes.
+    pub fn start_loses_writes(&self, program: Digest) -> bool {
+        let is_lost = |copied: DataCopyRecord| copied.is_outdated && copied.of == program;
+        self.ledger.copied.is_some_and(is_lost)
+    }
+}

@@ -1,0 +1,192 @@
+//! The steps between the drain permit and the swap of the binary: `Draining`, `Flushing` and
+//! `BackingUp`. Also `Drained`, in which a node waits during an operator's drain.
+//!
+//! These steps precede the commit point, so a failure returns the node to rotation unchanged. A
+//! database that is down is neither drained nor flushed.
+
+use super::action::{BinarySource, Effect};
+use super::context::{Flow, StepContext};
+use super::input::{Failure, FailureKind, HealthProbe};
+use super::ledger::Work;
+use super::work::answer_if_satisfied;
+use crate::base::digest::Digest;
+use crate::base::failure::Class;
+use crate::fleet::intent::Goal;
+use crate::fleet::observation::IntentResult;
+use crate::plans::deadlines::InFlight;
+use crate::plans::progress::Step;
+
+impl StepContext<'_> {
+    /// Takes the node out of rotation. The parts are: 0, fail readiness, wait `drain_grace` for
+    /// load balancers to notice, and drain; 1, wait for client connections to close.
+    pub fn drive_draining(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+        let deadlines = &work.intent.deadlines;
+        let next = match work.intent.goal {
+            Goal::Drain => Step::Drained,
+            _ => Step::Flushing,
+        };
+        if probe.is_down() {
+            // Keep clients away from the next process until it is verified.
+            self.set_ready(false);
+            return self.enter(next);
+        }
+        if let Some(failure) = &work.failure {
+            return self.handle_drain_failure(work, failure);
+        }
+        match work.part {
+            0 => {
+                if let Some(answer) = self.revert_if_recovered(work) {
+                    return answer;
+                }
+                self.set_ready(false);
+                if self.elapsed(self.ledger.unready_ms) < deadlines.drain_grace.0 {
+                    return Flow::Wait;
+                }
+                self.ledger.drained = true;
+                self.run_for_work(Effect::Drain {
+                    hooks: work.hooks(),
+                    timeout: deadlines.drain,
+                })
+            }
+            1 if matches!(deadlines.in_flight, InFlight::Abort | InFlight::Delegate) => {
+                self.enter(next)
+            }
+            1 => self.run_for_work(Effect::WaitDrained {
+                timeout: deadlines.drain,
+            }),
+            _ => self.enter(next),
+        }
+    }
+
+    /// Waits until an operator's drain ends. A reboot or a quorum loss does not end it, because
+    /// maintenance can cause both and clients must not return in the middle of it.
+    pub fn drive_drained(&mut self) -> Flow {
+        let applied = self.memory.applied.as_ref();
+        if applied.is_some_and(|applied| applied.drain_over) {
+            self.revert_and_answer(IntentResult::Undrained)
+        } else {
+            Flow::Wait
+        }
+    }
+
+    /// Handles a drain failure. A timeout while waiting for connections is ignored, unless the plan
+    /// requires in-flight requests to finish.
+    fn handle_drain_failure(&mut self, work: &Work, failure: &Failure) -> Flow {
+        let proceeds = work.intent.deadlines.in_flight != InFlight::Finish;
+        if failure.kind == FailureKind::TimedOut && work.part == 1 && proceeds {
+            return self.next_part();
+        }
+        self.handle_tolerable_failure(work, failure, Step::Draining, Class::DrainFailed)
+    }
+
+    /// Handles a failed drain or flush. The failure is ignored if the database is unhealthy or this
+    /// is a rollback. Otherwise a broken database could block its own replacement.
+    fn handle_tolerable_failure(
+        &mut self,
+        work: &Work,
+        failure: &Failure,
+        step: Step,
+        class: Class,
+    ) -> Flow {
+        let Some(probe) = self.fresh_probe() else {
+            return Flow::Wait;
+        };
+        let rollback = matches!(work.intent.goal, Goal::Rollback { .. });
+        if rollback || !probe.database.healthy {
+            return self.next_part();
+        }
+        self.fail_with_effect_error(step, class, failure)
+    }
+
+    pub fn drive_flushing(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+        if probe.is_down() {
+            return self.enter(Step::BackingUp);
+        }
+        if let Some(failure) = &work.failure {
+            return self.handle_tolerable_failure(
+                work,
+                failure,
+                Step::Flushing,
+                Class::FlushFailed,
+            );
+        }
+        match work.part {
+            0 => self.run_for_work(Effect::Flush {
+                timeout: work.intent.deadlines.flush,
+                delegates: work.intent.deadlines.in_flight == InFlight::Delegate,
+            }),
+            _ => self.enter(Step::BackingUp),
+        }
+    }
+
+    /// Prepares any files that are still missing (usually none) and starts the data protection.
+    pub fn drive_backing_up(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+        match self
+            .prepare_files(work, probe)
+            .or_else(|| self.protect_data(work))
+        {
+            Some(flow) => flow,
+            None => self.enter(Step::Swapping),
+        }
+    }
+
+    /// Saves the rollback target (part 0) and writes the new binary beside the install path (part
+    /// 1). Returns `None` when both are in place.
+    ///
+    /// Copying large files is slow, so an update first does this while the node still serves. It is
+    /// repeated in `BackingUp` if the daemon has restarted since.
+    pub fn prepare_files(&mut self, work: &Work, probe: &HealthProbe) -> Option<Flow> {
+        let wanted = work.intent.goal.target_binary()?.digest;
+        if let Some(failure) = &work.failure {
+            return Some(self.fail_with_effect_error(Step::BackingUp, Class::ApplyFailed, failure));
+        }
+        let is_prepared = self.memory.verified == Some(wanted);
+        match (work.part, &work.intent.goal) {
+            (
+                0,
+                Goal::Update {
+                    rollback_target, ..
+                },
+            ) if !(is_prepared && self.ledger.backed_up == Some(rollback_target.digest)) => {
+                Some(self.run_for_work(Effect::BackUp {
+                    digest: rollback_target.digest,
+                    timeout: work.intent.deadlines.backup,
+                }))
+            }
+            (2.., _) => None,
+            _ if is_prepared || probe.database.installed == Some(wanted) => None,
+            _ => Some(self.prepare(work, wanted)),
+        }
+    }
+
+    /// Writes `wanted` beside the install path. The ledger records the file first, so that it is
+    /// cleaned up even after a crash.
+    pub fn prepare(&mut self, work: &Work, wanted: Digest) -> Flow {
+        self.ledger.prepared = Some(wanted);
+        self.run_for_work(Effect::Prepare {
+            digest: wanted,
+            from: match work.intent.goal {
+                Goal::Rollback { .. } => BinarySource::Backup,
+                Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain | Goal::Revert => {
+                    BinarySource::Staged
+                }
+            },
+            timeout: work.intent.deadlines.backup,
+        })
+    }
+
+    /// Probes again before disrupting a node whose rollback was granted because it was unhealthy
+    /// (`marked`). Returns `Some` if the node has recovered or a newer probe is needed.
+    ///
+    /// Such a grant is exempt from the disruption budget, so stopping a recovered node could take
+    /// down too many.
+    pub fn revert_if_recovered(&mut self, work: &Work) -> Option<Flow> {
+        if !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {
+            return None;
+        }
+        let Some(probe) = self.recent_probe() else {
+            return Some(Flow::Wait);
+        };
+        answer_if_satisfied(&work.intent, &probe).map(|answer| self.revert_and_answer(answer))
+    }
+}

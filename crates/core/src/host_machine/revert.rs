@@ -1,0 +1,283 @@
+//! Reverts a node to service, and cleans up when there is no work.
+//!
+//! Work that ends without a restart goes through the `Reverting` phase. It reinstalls the running
+//! binary if necessary, removes the prepared file, undrains the node and makes it ready. `clean_up`
+//! does the same outside any work, so that no healthy node stays drained (I11).
+
+use super::action::{BinarySource, Effect};
+use super::context::{Flow, StepContext};
+use super::data_checks::DataEffect;
+use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
+use super::ledger::{EffectOwner, Phase, Work};
+use super::work::answer_if_satisfied;
+use crate::base::duration::Millis;
+use crate::base::limits::RECONNECT_GRACE;
+use crate::fleet::observation::IntentResult;
+use crate::plans::deadlines::Deadlines;
+
+const RETRY_INTERVAL: Millis = Millis(1_000);
+const BACKUP_RETRY_INTERVAL: Millis = Millis(60_000);
+/// A part is skipped after this many failures, so that it cannot block the answer. `clean_up`
+/// retries a skipped undrain later.
+const TRIES_MAX: u32 = 3;
+/// How long a failed node must be healthy before it returns to rotation while its plan is active.
+/// The leader may be about to roll it back, and it must not serve clients in between.
+const ROLLBACK_GRACE: Millis = RECONNECT_GRACE;
+
+/// The values of `Work::part` after each part of a revert, in order.
+const FILE_PREPARED: u8 = 1;
+const FILE_RESTORED: u8 = 2;
+const SUPERVISOR_RESUMED: u8 = 3;
+const PREPARED_REMOVED: u8 = 4;
+const UNDRAINED: u8 = 5;
+
+impl StepContext<'_> {
+    pub fn revert_and_answer(&mut self, answer: IntentResult) -> Flow {
+        self.begin_revert(Some(answer));
+        Flow::Continue
+    }
+
+    /// Starts a revert. `answer`, if any, is reported when the node is back in rotation.
+    pub fn begin_revert(&mut self, answer: Option<IntentResult>) {
+        let now_ms = self.now.ms;
+        self.memory.retry_at_ms = 0;
+        self.update_work(|work| {
+            work.phase = Phase::Reverting(answer);
+            work.since_ms = now_ms;
+            work.part = 0;
+            work.tries = 0;
+            work.failure = None;
+        });
+    }
+
+    /// Runs the next part of a revert.
+    pub fn drive_revert(
+        &mut self,
+        work: &Work,
+        answer: Option<&IntentResult>,
+        probe: &HealthProbe,
+    ) -> Flow {
+        if work.failure.is_some() {
+            return self.handle_revert_failure(work);
+        }
+        match work.part {
+            part if part < FILE_RESTORED => self.reinstall_running_binary(part, probe),
+            part if part < SUPERVISOR_RESUMED => self.resume_supervisor(),
+            part if part < PREPARED_REMOVED => match self.ledger.prepared {
+                Some(_) => self.run_for_work(Effect::RemovePrepared),
+                None => self.next_part(),
+            },
+            part if part < UNDRAINED && self.can_replay() => {
+                self.run_for_work(Effect::Data(DataEffect::Replay))
+            }
+            part if part < UNDRAINED => {
+                if self.ledger.drained && self.ledger.missing_data.is_none() {
+                    self.run_for_work(Effect::Undrain)
+                } else {
+                    self.next_part()
+                }
+            }
+            _ => self.finish_revert(work, answer),
+        }
+    }
+
+    /// Reinstalls the running binary if this agent replaced the installed one. An external change
+    /// is never overwritten here.
+    fn reinstall_running_binary(&mut self, part: u8, probe: &HealthProbe) -> Flow {
+        let Some(running) = probe.database.digest.filter(|_| self.ledger.swapped) else {
+            self.update_work(|work| work.part = FILE_RESTORED);
+            return Flow::Continue;
+        };
+        let Some(probe) = self.fresh_probe() else {
+            return Flow::Wait;
+        };
+        if probe.database.installed == Some(running) {
+            self.update_work(|work| work.part = FILE_RESTORED);
+            return Flow::Continue;
+        }
+        if part < FILE_PREPARED {
+            self.ledger.prepared = Some(running);
+            let deadlines = self.deadlines();
+            return self.run_for_work(Effect::Prepare {
+                digest: running,
+                from: BinarySource::Running,
+                timeout: deadlines.backup,
+            });
+        }
+        self.run_for_work(Effect::Swap {
+            digest: running,
+            not_after_ms: None,
+            locked: false,
+        })
+    }
+
+    /// After a swap, tells the supervisor that the database should be running.
+    ///
+    /// An earlier stop may have had no effect on the process. It would remain the supervisor's
+    /// desired state, and the database would stay down after its next exit.
+    fn resume_supervisor(&mut self) -> Flow {
+        if !self.ledger.swapped {
+            return self.next_part();
+        }
+        let Some(probe) = self.fresh_probe() else {
+            return Flow::Wait;
+        };
+        let running = probe.database.digest;
+        match running.filter(|_| probe.database.installed == running) {
+            Some(digest) => self.run_for_work(self.unplanned_start(digest)),
+            None => self.next_part(),
+        }
+    }
+
+    /// Retries a failed part after a delay, or skips it after `TRIES_MAX` failures.
+    fn handle_revert_failure(&mut self, work: &Work) -> Flow {
+        if work.tries >= TRIES_MAX {
+            let skip = match work.part {
+                part if part < FILE_RESTORED => FILE_RESTORED,
+                part => part.saturating_add(1),
+            };
+            self.update_work(|work| {
+                work.part = skip;
+                work.tries = 0;
+                work.failure = None;
+            });
+            return Flow::Continue;
+        }
+        self.memory.retry_at_ms = self.now.ms.saturating_add(RETRY_INTERVAL.0);
+        self.update_work(|work| work.failure = None);
+        Flow::Continue
+    }
+
+    /// Makes the node ready and reports the answer.
+    fn finish_revert(&mut self, work: &Work, answer: Option<&IntentResult>) -> Flow {
+        let answer = match answer {
+            // These answers claim a healthy database, but were chosen before the revert. Check
+            // again, because the log treats such an answer with an unhealthy database as a failure.
+            Some(
+                IntentResult::AlreadyThere
+                | IntentResult::RolledBack { .. }
+                | IntentResult::Recovered,
+            ) => {
+                let Some(probe) = self.fresh_probe() else {
+                    return Flow::Wait;
+                };
+                let found = answer_if_satisfied(&work.intent, &probe);
+                Some(found.unwrap_or_else(|| IntentResult::Returned {
+                    reason: format!(
+                        "the node became unhealthy while returning to rotation: {}",
+                        probe.describe()
+                    ),
+                }))
+            }
+            answer => answer.cloned(),
+        };
+        self.set_ready(true);
+        match answer {
+            Some(answer) => self.report_answer(answer),
+            None => self.ledger.work = None,
+        }
+        Flow::Continue
+    }
+
+    /// Runs when there is no unfinished work. Removes any prepared file and returns a healthy
+    /// database to rotation.
+    pub fn clean_up(&mut self, probe: &HealthProbe) -> Flow {
+        if let Some(flow) = self.start_abandoned_database(probe) {
+            return flow;
+        }
+        if self.ledger.prepared.is_some() {
+            return self.run_effect(EffectOwner::Cleanup, Effect::RemovePrepared);
+        }
+        // In an unfinished hard fork, this node may be the only one on its release, so it must not
+        // serve.
+        let must_stay_drained =
+            self.is_in_unresolved_hard_fork() || self.ledger.missing_data.is_some();
+        let is_clean = !self.ledger.drained && self.ledger.ready && !self.ledger.holds_writes;
+        if must_stay_drained || is_clean || !probe.database.healthy {
+            return self.back_up_good_binary(probe).unwrap_or(Flow::Wait);
+        }
+        let failed = self.work().is_some_and(|work| {
+            let answer = match &work.phase {
+                Phase::Answered { answer, .. } => Some(answer),
+                _ => None,
+            };
+            work.acted && matches!(answer, Some(IntentResult::Failed { .. }))
+        });
+        let since = self.memory.healthy_since_ms.unwrap_or(self.now.ms);
+        let answered = self.work().map_or(0, |work| work.since_ms);
+        if failed && self.is_plan_active() && self.elapsed(since.max(answered)) < ROLLBACK_GRACE.0 {
+            return Flow::Wait;
+        }
+        if let Some(effect) = self.overdue_data_effect() {
+            return self.run_effect(EffectOwner::Cleanup, Effect::Data(effect));
+        }
+        if self.ledger.drained {
+            return self.run_effect(EffectOwner::Cleanup, Effect::Undrain);
+        }
+        self.set_ready(true);
+        Flow::Wait
+    }
+
+    /// Starts the database, once, if it is down after a failed update or rollback whose plan has
+    /// ended.
+    ///
+    /// A database can ignore a stop, which fails the work, and then crash much later. The
+    /// supervisor was told to stop it and no plan covers the node, so it would otherwise stay down.
+    fn start_abandoned_database(&mut self, probe: &HealthProbe) -> Option<Flow> {
+        let abandoned = self.failed_after_commit_point()
+            && !self.is_plan_active()
+            && !self.is_in_unresolved_hard_fork();
+        let down = probe.process.is_none() && !probe.managed.is_held && !self.awaits_restore(probe);
+        if !abandoned || !down || self.memory.restarted_for == Some(self.ledger.newest) {
+            return None;
+        }
+        let digest = probe.database.installed?;
+        if !self.ledger.startable_binaries().contains(&digest) || self.start_loses_writes(digest) {
+            return None;
+        }
+        self.memory.restarted_for = Some(self.ledger.newest);
+        Some(self.run_effect(EffectOwner::Cleanup, self.unplanned_start(digest)))
+    }
+
+    /// Saves a copy of the running binary once it is known to be good. The database can then be
+    /// started again even if the installed file is replaced or deleted.
+    fn back_up_good_binary(&mut self, probe: &HealthProbe) -> Option<Flow> {
+        let good = self.ledger.good.as_ref()?.digest;
+        let is_due =
+            self.ledger.backed_up != Some(good) && self.now.ms >= self.memory.backup_retry_at_ms;
+        if !is_due || probe.database.digest != Some(good) {
+            return None;
+        }
+        let timeout = self.deadlines().backup;
+        let digest = good;
+        Some(self.run_effect(EffectOwner::Cleanup, Effect::BackUp { digest, timeout }))
+    }
+
+    pub fn handle_cleanup_result(
+        &mut self,
+        effect: &Effect,
+        result: &Result<EffectOutput, Failure>,
+    ) {
+        match (effect, result) {
+            (_, Ok(_)) => {}
+            (Effect::Data(DataEffect::Compare), Err(failure))
+                if failure.kind == FailureKind::Permanent =>
+            {
+                self.ledger.missing_data = Some(failure.detail.clone());
+            }
+            // Retry slowly. A full disk stays full for a while, and nothing waits for this copy.
+            (Effect::BackUp { .. }, Err(_)) => {
+                self.memory.backup_retry_at_ms =
+                    self.now.ms.saturating_add(BACKUP_RETRY_INTERVAL.0);
+            }
+            (_, Err(_)) => self.memory.retry_at_ms = self.now.ms.saturating_add(RETRY_INTERVAL.0),
+        }
+    }
+
+    /// Returns the current work's timeouts, or the defaults if there is no work.
+    pub fn deadlines(&self) -> Deadlines {
+        self.work()
+            .map(|work| work.intent.deadlines.clone())
+            .unwrap_or_default()
+    }
+}

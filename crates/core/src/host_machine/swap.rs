@@ -1,0 +1,304 @@
+//! The `Swapping` and `Restarting` steps: obtain the restart permit, rename the new binary into
+//! place, stop the old process and start the new one.
+//!
+//! The restart permit is a short lease from the leader, and is the update's commit point. Once the
+//! host has used it for the rename, only the host's answer or a rollback ends the work.
+
+use super::action::{DataCopy, Effect, LaunchConfig, Restore};
+use super::context::{Flow, StepContext};
+use super::input::HealthProbe;
+use super::ledger::Work;
+use super::permits::PermitStatus;
+use crate::base::digest::Digest;
+use crate::base::duration::Millis;
+use crate::base::failure::Class;
+use crate::base::ids::NodeName;
+use crate::fleet::intent::{Goal, PermitKind};
+use crate::fleet::observation::{IntentResult, Report};
+use crate::plans::progress::Step;
+
+/// The timeout for the peer query between stop and start. It is short because it adds to the
+/// downtime. A peer that misses it provides no baseline.
+const PEER_BASELINE_TIMEOUT: Millis = Millis(500);
+/// The delay before a failed start is retried.
+const START_RETRY_INTERVAL: Millis = Millis(1_000);
+
+impl StepContext<'_> {
+    /// Installs the new binary. The parts are: 0, verify the prepared file in this daemon process;
+    /// 1, obtain the restart permit and rename.
+    pub fn drive_swapping(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+        let Some(wanted) = work.intent.goal.target_binary().map(|binary| binary.digest) else {
+            return Flow::Wait;
+        };
+        if let Some(failure) = &work.failure {
+            return self.fail_with_effect_error(Step::Swapping, Class::ApplyFailed, failure);
+        }
+        if work.part > 1 {
+            return self.enter(Step::Restarting);
+        }
+        if work.acted {
+            // The daemon restarted or the lease expired during the swap. If the rename did not
+            // happen, the permit is unused and a new one is needed.
+            let Some(probe) = self.fresh_probe() else {
+                return Flow::Wait;
+            };
+            if probe.database.installed == Some(wanted) {
+                return self.enter(Step::Restarting);
+            }
+            if probe.database.installed.is_some() {
+                self.ledger.swapped = false;
+                self.update_work(|work| work.acted = false);
+                return Flow::Continue;
+            }
+            self.request_probe();
+            return Flow::Wait;
+        }
+        if work.part == 0 {
+            let installed = probe.database.installed == Some(wanted);
+            if installed || self.memory.verified == Some(wanted) {
+                return self.next_part();
+            }
+            // Drop any permit request, because its lease could expire while the file is read.
+            self.update_work(|work| work.permit_attempt = None);
+            return self.prepare(work, wanted);
+        }
+        // Wait out the drain grace period, or the stop could fail client requests. A previous
+        // daemon may have crashed before load balancers noticed the drain, or the database may be
+        // up again.
+        let unready_ms = self.elapsed(self.ledger.unready_ms);
+        if !probe.is_down() && unready_ms < work.intent.deadlines.drain_grace.0 {
+            return Flow::Wait;
+        }
+        match self.poll_permit(PermitKind::Restart) {
+            PermitStatus::Waiting => Flow::Wait,
+            // No node has stopped yet, so failing abandons the hard fork on all of them.
+            PermitStatus::Expired { reason } if work.intent.hard_fork && !work.is_rollback() => {
+                self.fail(Step::Swapping, Class::Unreachable, reason)
+            }
+            PermitStatus::Expired { reason } => {
+                self.revert_and_answer(IntentResult::Returned { reason })
+            }
+            PermitStatus::Granted { not_after_ms } => self.commit_swap(work, wanted, not_after_ms),
+        }
+    }
+
+    /// Passes the commit point: records the swap in the ledger, then renames within the permit's
+    /// lease.
+    fn commit_swap(&mut self, work: &Work, wanted: Digest, not_after_ms: u64) -> Flow {
+        if let Some(flow) = self.revert_if_recovered(work) {
+            return flow;
+        }
+        let seen = self.memory.probe.as_ref().map(|probe| &probe.database);
+        let installed = seen.and_then(|seen| seen.installed);
+        let ran = work.ran.or(seen.and_then(|seen| seen.digest)).or(installed);
+        self.update_work(|work| (work.acted, work.ran) = (true, ran));
+        if work.intent.restore.is_some() {
+            self.ledger.unrestored = Some(wanted);
+        }
+        if installed == Some(wanted) && self.ledger.prepared != Some(wanted) {
+            return self.next_part();
+        }
+        self.ledger.swapped = true;
+        self.run_for_work(Effect::Swap {
+            digest: wanted,
+            not_after_ms: Some(not_after_ms),
+            locked: self.work().is_some_and(Work::must_stay_down),
+        })
+    }
+
+    /// Restarts the database. The parts are: 0, stop the old process; 1, ask peers when they last
+    /// saw it, as the baseline for `Rejoining`; 2, start the new process.
+    pub fn drive_restarting(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+        let goal = &work.intent.goal;
+        let Some(wanted) = goal.target_binary().map(|binary| binary.digest) else {
+            return Flow::Wait;
+        };
+        match work.part {
+            0 => self.stop(work, probe, wanted),
+            1 if work.intent.hard_fork => {
+                self.report(Report::Stopped);
+                self.update_work(|work| {
+                    work.peer_baselines.get_or_insert_default();
+                });
+                self.next_part()
+            }
+            // A rollback is verified by the node's own health and needs no baseline. A failed query
+            // does not delay the start either.
+            1 if matches!(goal, Goal::Rollback { .. }) || work.failure.is_some() => {
+                self.update_work(|work| {
+                    work.peer_baselines.get_or_insert_default();
+                });
+                self.next_part()
+            }
+            1 => self.run_for_work(Effect::AskPeers {
+                timeout: PEER_BASELINE_TIMEOUT,
+            }),
+            2 => self.start(work, wanted),
+            _ => self.enter(Step::Verifying),
+        }
+    }
+
+    fn stop(&mut self, work: &Work, probe: &HealthProbe, wanted: Digest) -> Flow {
+        if let Some(failure) = &work.failure {
+            return match self.fresh_probe() {
+                None => Flow::Wait,
+                Some(probe) if probe.is_down() => self.next_part(),
+                Some(_) => self.fail_with_effect_error(
+                    Step::Restarting,
+                    Class::LauncherActivationFailed,
+                    failure,
+                ),
+            };
+        }
+        let replaced = |process| {
+            work.replaces
+                .is_some_and(|old| !old.is_same_process(&process))
+        };
+        if probe.process.is_some_and(replaced) && probe.database.digest == Some(wanted) {
+            // The restart happened before this daemon started. Do not stop the new process.
+            self.ledger.swapped = false;
+            return self.enter(Step::Verifying);
+        }
+        // Do not stop a healthy database before catching up with the log. The ledger may be an old
+        // copy that describes work that ended long ago.
+        if probe.database.healthy && !self.has_contact_since_start() {
+            return Flow::Wait;
+        }
+        if let Some(flow) = self.revert_if_recovered(work) {
+            return flow;
+        }
+        if let Some(process) = probe.process {
+            self.update_work(|work| {
+                work.replaces.get_or_insert(process);
+            });
+        }
+        // Stop even if no process is running. The supervisor may have started the old binary since
+        // the probe, or may be about to.
+        self.run_for_work(Effect::Stop {
+            timeout: work.intent.deadlines.stop,
+            stays_down: work.must_stay_down(),
+        })
+    }
+
+    /// Builds a start effect for recovery or cleanup. A release that was installed but never
+    /// started still gets its data copy, without which it could not be rolled back.
+    pub fn unplanned_start(&self, digest: Digest) -> Effect {
+        let installs_digest = |work: &&Work| {
+            work.intent
+                .goal
+                .target_binary()
+                .is_some_and(|wanted| wanted.digest == digest)
+        };
+        let unstarted = self
+            .work()
+            .filter(|_| self.ledger.swapped)
+            .filter(installs_digest);
+        Effect::Start {
+            digest,
+            with: LaunchConfig::Before { plan: None },
+            copy: unstarted.and_then(Work::data_copy),
+            restore: None,
+            timeout: self.deadlines().start,
+        }
+    }
+
+    /// Starts the new process, with retries. A hard fork first waits for the start permit, so that
+    /// the two versions never run together.
+    fn start(&mut self, work: &Work, wanted: Digest) -> Flow {
+        let deadlines = &work.intent.deadlines;
+        if let Some(failure) = &work.failure {
+            if work.tries > deadlines.restart_retries {
+                return self.fail_with_effect_error(
+                    Step::Restarting,
+                    Class::LauncherActivationFailed,
+                    failure,
+                );
+            }
+            self.memory.retry_at_ms = self.now.ms.saturating_add(START_RETRY_INTERVAL.0);
+            self.update_work(|work| work.failure = None);
+            return Flow::Continue;
+        }
+        if work.intent.hard_fork {
+            match self.poll_permit(PermitKind::Start) {
+                PermitStatus::Granted { .. } => {}
+                PermitStatus::Waiting => return Flow::Wait,
+                PermitStatus::Expired { reason } if !work.is_rollback() => {
+                    return self.fail(Step::Restarting, Class::Unreachable, reason);
+                }
+                // Start anyway, so that one unreachable host cannot keep the whole cluster down.
+                PermitStatus::Expired { .. } => {}
+            }
+        }
+        self.run_for_work(Effect::Start {
+            digest: wanted,
+            with: if work.is_rollback() {
+                LaunchConfig::Before {
+                    plan: Some(work.intent.plan),
+                }
+            } else {
+                LaunchConfig::Configured {
+                    plan: work.intent.plan,
+                }
+            },
+            copy: work.data_copy(),
+            restore: work.intent.restore.clone().map(|backup| Restore {
+                backup,
+                timeout: deadlines.backup,
+            }),
+            timeout: deadlines.start,
+        })
+    }
+}
+
+impl Work {
+    /// Whether the work is a rollback, either within its plan or of a plan that has ended.
+    pub const fn is_rollback(&self) -> bool {
+        matches!(
+            self.intent.goal,
+            Goal::Rollback { .. } | Goal::Update { returns: true, .. }
+        )
+    }
+
+    /// Returns the hooks to run. A rollback runs none, so that a broken hook cannot block it.
+    pub fn hooks(&self) -> Vec<NodeName> {
+        if self.is_rollback() {
+            Vec::new()
+        } else {
+            self.intent.hooks.clone()
+        }
+    }
+
+    /// Whether the database must stay down between stop and start, for a hard fork or while data is
+    /// copied or restored. The process manager would otherwise restart it immediately.
+    fn must_stay_down(&self) -> bool {
+        let protects = self
+            .protection
+            .is_some_and(|protection| protection.stays_down);
+        protects
+            || self.intent.hard_fork
+            || self.data_copy().is_some()
+            || self.intent.restore.is_some()
+    }
+
+    /// Returns the data-directory copy to make before the start, if any.
+    ///
+    /// The copy is never attributed to the target itself. The target's next start would otherwise
+    /// restore it and discard later writes.
+    pub fn data_copy(&self) -> Option<DataCopy> {
+        let Goal::Update {
+            target,
+            rollback_target,
+            back_up_data: true,
+            ..
+        } = &self.intent.goal
+        else {
+            return None;
+        };
+        let mut owners = [rollback_target.digest].into_iter().chain(self.ran);
+        Some(DataCopy {
+            of: owners.find(|owner| *owner != target.digest)?,
+            plan: self.intent.plan,
+            timeout: self.intent.deadlines.backup,
+        })
+    }
+}

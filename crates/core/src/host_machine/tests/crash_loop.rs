@@ -1,0 +1,106 @@
+//! Tests the detection of a database that crashes repeatedly.
+
+use super::harness::{Harness, new, rollback, update};
+use crate::base::failure::Class;
+use crate::fleet::observation::IntentResult;
+
+fn crash_database(rig: &mut Harness) {
+    rig.pid += 1;
+    rig.run_for(1_000);
+}
+
+fn is_healthy(rig: &Harness) -> bool {
+    let probe = rig.host.memory.probe.as_ref();
+    probe.is_some_and(|probe| probe.database.healthy)
+}
+
+#[test]
+fn two_crashes_in_a_minute_mark_database_unhealthy() {
+    let mut rig = Harness::new();
+    crash_database(&mut rig);
+    assert!(is_healthy(&rig), "one crash is not a crash loop");
+    crash_database(&mut rig);
+    assert!(
+        !is_healthy(&rig) && rig.ready,
+        "clients are served all the same"
+    );
+    rig.run_for(50_000);
+    assert!(!is_healthy(&rig));
+    rig.run_for(12_000);
+    assert!(is_healthy(&rig));
+    rig.run_for(60_000);
+    crash_database(&mut rig);
+    assert!(is_healthy(&rig), "old crashes should not count");
+}
+
+#[test]
+fn three_crashes_fail_verification_immediately() {
+    let mut rig = Harness::new();
+    rig.unhealthy.insert(new().digest);
+    rig.apply_intent(update());
+    while rig.running != Some(new().digest) {
+        rig.run_for(250);
+    }
+    rig.run_for(500);
+    let began_ms = rig.now.ms;
+    (0..3).for_each(|_| crash_database(&mut rig));
+    let answer = rig.finish();
+    assert!(
+        matches!(&answer, IntentResult::Failed { class: Class::HealthGateFailed, detail, .. } if detail.contains("3 times")),
+        "{answer:?}"
+    );
+    assert!(rig.now.ms - began_ms < 5_000, "long before its deadline");
+}
+
+/// The process exits too quickly for any probe to see it. Without the manager's count, the node
+/// would stay drained until the verify timeout.
+#[test]
+fn manager_restart_count_fails_verification() {
+    let mut rig = Harness::new();
+    rig.unhealthy.insert(new().digest);
+    rig.apply_intent(update());
+    while rig.running != Some(new().digest) {
+        rig.run_for(250);
+    }
+    let began_ms = rig.now.ms;
+    rig.running = None;
+    // The count includes earlier crashes of the old binary.
+    for restarts in 7..12 {
+        rig.managed.restarts = restarts;
+        rig.run_for(500);
+    }
+    let answer = rig.finish();
+    assert!(
+        matches!(&answer, IntentResult::Failed { class: Class::HealthGateFailed, detail, .. } if detail.contains("3 times")),
+        "{answer:?}"
+    );
+    assert!(rig.now.ms - began_ms < 5_000, "long before its deadline");
+}
+
+/// Otherwise a rollback with a short verify timeout would fail after a release that crash-loops.
+#[test]
+fn crashes_of_release_do_not_fail_rollback() {
+    let mut rig = Harness::new();
+    rig.unhealthy.insert(new().digest);
+    rig.apply_intent(update());
+    while rig.running != Some(new().digest) {
+        rig.run_for(250);
+    }
+    rig.run_for(500);
+    (0..3).for_each(|_| crash_database(&mut rig));
+    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
+    let began_ms = rig.now.ms;
+    rig.apply_intent(rollback(true));
+    assert!(matches!(rig.finish(), IntentResult::RolledBack { .. }));
+    assert!(rig.now.ms - began_ms < 30_000);
+}
+
+#[test]
+fn planned_restarts_do_not_count() {
+    let mut rig = Harness::new();
+    rig.apply_intent(update());
+    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+    rig.apply_intent(rollback(false));
+    assert!(matches!(rig.finish(), IntentResult::RolledBack { .. }));
+    assert!(rig.host.memory.restarts.is_empty());
+}

@@ -1,0 +1,183 @@
+//! Tests releases that change the data format. The data is copied while the database is down, and a
+//! host never discards client writes automatically.
+
+use super::harness::{Harness, new, old};
+use crate::base::ids::PlanId;
+use crate::fleet::intent::Goal;
+use crate::fleet::observation::IntentResult;
+use crate::host_machine::{Failure, FailureKind, LaunchConfig};
+
+fn update() -> Goal {
+    Goal::Update {
+        target: new(),
+        rollback_target: old(),
+        back_up_data: true,
+        returns: false,
+        irreversible: false,
+    }
+}
+
+#[test]
+fn data_is_copied_between_stop_and_start() {
+    let mut rig = Harness::new();
+    rig.apply_intent(update());
+    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+    assert_eq!(rig.data_copies, [old().digest]);
+    rig.assert_clean();
+}
+
+/// A rollback after a finished update must not start the old binary with arguments that it does not
+/// support.
+#[test]
+fn rollback_plan_starts_with_previous_settings() {
+    for returns in [false, true] {
+        let mut rig = Harness::new();
+        rig.apply_intent(Goal::Update {
+            target: new(),
+            rollback_target: old(),
+            back_up_data: false,
+            returns,
+            irreversible: false,
+        });
+        assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+        let plan = PlanId(1);
+        let expected = if returns {
+            LaunchConfig::Before { plan: Some(plan) }
+        } else {
+            LaunchConfig::Configured { plan }
+        };
+        assert_eq!(rig.launch_config, Some(expected));
+    }
+}
+
+#[test]
+fn isolated_restore_requires_no_client_writes() {
+    for has_served in [false, true] {
+        let mut rig = Harness::new();
+        rig.apply_intent(update());
+        if has_served {
+            assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+        } else {
+            while !rig.effects.contains(&"start") {
+                rig.hold("start");
+                rig.run_for(250);
+            }
+        }
+        rig.unhealthy.insert(new().digest);
+        rig.release();
+        rig.contact = false;
+        rig.running = rig.running.filter(|_| !has_served);
+        rig.run_for(300_000);
+        let expected = if has_served { new() } else { old() };
+        assert_eq!(rig.running, Some(expected.digest), "{has_served}");
+    }
+}
+
+/// The cluster can start an automatic rollback without knowing that the node has served clients.
+#[test]
+fn only_operator_rollback_discards_writes() {
+    for (has_served, keeps_writes) in [(true, true), (true, false), (false, true)] {
+        let mut rig = Harness::new();
+        rig.unhealthy.extend((!has_served).then(|| new().digest));
+        rig.apply_intent(update());
+        rig.finish();
+        rig.apply_intent(Goal::Rollback {
+            target: old(),
+            marked: false,
+            keeps_writes,
+        });
+        let stays = has_served && keeps_writes;
+        assert_eq!(matches!(rig.finish(), IntentResult::Failed { .. }), stays);
+        assert_eq!(rig.running == Some(new().digest), stays);
+        rig.assert_clean();
+    }
+}
+
+#[test]
+fn isolated_host_never_undoes_irreversible_update() {
+    for (irreversible, installed) in [(false, old()), (true, old()), (true, new())] {
+        let mut rig = Harness::new();
+        rig.installed = installed.digest;
+        rig.unhealthy.insert(new().digest);
+        rig.apply_intent(Goal::Update {
+            target: new(),
+            rollback_target: old(),
+            back_up_data: false,
+            returns: false,
+            irreversible,
+        });
+        assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
+        rig.contact = false;
+        rig.run_for(300_000);
+        assert_eq!(rig.installed == new().digest, irreversible);
+        assert_eq!(
+            rig.host.ledger.startable_binaries().contains(&old().digest),
+            !irreversible
+        );
+        // As a last resort, an operator installs the old binary manually.
+        (rig.installed, rig.running) = (old().digest, Some(old().digest));
+        rig.run_for(300_000);
+        assert_eq!(rig.host.ledger.good, Some(old()));
+    }
+}
+
+fn fail_at_stop(rig: &mut Harness) {
+    let failure = Failure::new(FailureKind::TimedOut, "it ignores SIGTERM");
+    rig.failures.push(("stop", failure));
+    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
+    rig.applied.live = false;
+    rig.run_for(60_000);
+}
+
+#[test]
+fn crash_after_failed_rollback_does_not_discard_writes() {
+    for contact in [true, false] {
+        let mut rig = Harness::new();
+        rig.apply_intent(update());
+        rig.finish();
+        rig.apply_intent(Goal::Rollback {
+            target: old(),
+            marked: false,
+            keeps_writes: false,
+        });
+        fail_at_stop(&mut rig);
+        assert!(rig.ready && rig.installed == old().digest);
+        (rig.running, rig.contact) = (None, contact);
+        rig.run_for(300_000);
+        assert_eq!(rig.running, None, "{contact}");
+    }
+}
+
+#[test]
+fn data_copy_is_never_attributed_to_target() {
+    for (had_the_data, copies) in [(new(), vec![]), (old(), vec![old().digest])] {
+        let mut rig = Harness::new();
+        (rig.running, rig.installed) = (None, had_the_data.digest);
+        rig.apply_intent(Goal::Update {
+            target: new(),
+            rollback_target: new(),
+            back_up_data: true,
+            returns: false,
+            irreversible: false,
+        });
+        rig.finish();
+        assert_eq!((rig.starts, rig.data_copies), (1, copies));
+    }
+}
+
+#[test]
+fn ignored_stop_does_not_undo_irreversible_update() {
+    let mut rig = Harness::new();
+    rig.apply_intent(Goal::Update {
+        target: new(),
+        rollback_target: old(),
+        back_up_data: false,
+        returns: false,
+        irreversible: true,
+    });
+    fail_at_stop(&mut rig);
+    rig.unhealthy.insert(new().digest);
+    (rig.running, rig.contact) = (Some(new().digest), false);
+    rig.run_for(300_000);
+    assert_eq!(rig.installed, new().digest);
+}

@@ -1,0 +1,239 @@
+//! Tests the `Verifying`, `Rejoining` and `Soaking` steps: what passes, what fails, and exactly
+//! when.
+
+use std::collections::BTreeMap;
+
+use super::harness::{Harness, new, old, rollback, update};
+use crate::base::duration::Millis;
+use crate::base::failure::Class;
+use crate::base::limits::HEALTH_AGE_MAX;
+use crate::fleet::intent::Goal;
+use crate::fleet::observation::{IntentResult, Rejoin};
+use crate::host_machine::{Action, Effect, Failure, FailureKind, Input, advance};
+use crate::plans::progress::Step;
+
+fn soaking() -> Harness {
+    let mut rig = Harness::new();
+    rig.apply_intent(update());
+    while !rig.entered_steps().contains(&Step::Soaking) {
+        rig.run_for(250);
+    }
+    rig
+}
+
+#[test]
+fn late_wrong_version_fails_as_version_mismatch() {
+    let mut rig = Harness::new();
+    rig.unhealthy.insert(new().digest);
+    let mut target = new();
+    target.version = "1.2.0".to_owned();
+    rig.apply_intent(Goal::Update {
+        target,
+        rollback_target: old(),
+        back_up_data: false,
+        returns: false,
+        irreversible: false,
+    });
+    while rig.host.ledger.step() != Some(Step::Verifying) {
+        rig.run_for(250);
+    }
+    let since_ms = rig.host.ledger.work.as_ref().expect("its work").since_ms;
+    let ends_ms = since_ms + Harness::deadlines().verify.0;
+    while rig.now.ms + 500 < ends_ms {
+        rig.run_for(250);
+    }
+    rig.unhealthy.clear();
+    let answer = rig.finish();
+    let class = Class::VersionMismatch;
+    assert!(
+        matches!(&answer, IntentResult::Failed { class: of, .. } if *of == class),
+        "{answer:?}"
+    );
+}
+
+/// The database loads its data more slowly than expected, and an operator extends the timeout in
+/// time.
+#[test]
+fn extended_timeout_applies_to_running_update() {
+    for (longer, is_enough) in [(false, false), (true, true)] {
+        let mut rig = Harness::new();
+        rig.unhealthy.insert(new().digest);
+        rig.apply_intent(update());
+        while rig.host.ledger.step() != Some(Step::Verifying) {
+            rig.run_for(250);
+        }
+        if longer {
+            let intent = rig.applied.intent.as_mut().expect("its intent");
+            intent.deadlines.verify = Millis::seconds(60);
+        }
+        rig.run_for(Harness::deadlines().verify.0 + 5_000);
+        rig.unhealthy.clear();
+        let updated = matches!(rig.finish(), IntentResult::Updated { .. });
+        assert_eq!(updated, is_enough);
+    }
+}
+
+#[test]
+fn failed_undrain_is_retried_until_rejoin_timeout() {
+    for (times, fails) in [(3, false), (30, true)] {
+        let mut rig = Harness::new();
+        let failure = Failure::new(FailureKind::Transient, "no");
+        rig.failures = vec![("undrain", failure); times];
+        rig.apply_intent(update());
+        while !rig.effects.contains(&"undrain") {
+            rig.run_for(250);
+        }
+        let since_ms = rig.now.ms;
+        let answer = rig.finish();
+        if !fails {
+            assert!(matches!(answer, IntentResult::Updated { .. }), "{answer:?}");
+            continue;
+        }
+        let (step, class) = (Step::Rejoining, Class::RejoinFailed);
+        assert!(
+            matches!(&answer, IntentResult::Failed { step: at, class: of, .. } if (*at, *of) == (step, class)),
+            "{answer:?}"
+        );
+        let waited_ms = rig.now.ms - since_ms;
+        let rejoin_ms = Harness::deadlines().rejoin.0;
+        assert!((rejoin_ms - 1_000..rejoin_ms + 2_000).contains(&waited_ms));
+        assert!(!rig.ready);
+    }
+}
+
+#[test]
+fn host_check_fails_node_only_after_grace_period() {
+    let grace_ms = Harness::deadlines().health_grace.0;
+    let run_with_failures = |kind, times| {
+        let mut rig = soaking();
+        rig.failures = vec![("check", Failure::new(kind, "0.7, and 0.5 is the most")); times];
+        let since_ms = rig.now.ms;
+        let answer = rig.finish();
+        (answer, rig.now.ms - since_ms)
+    };
+    let (recovered, _) = run_with_failures(FailureKind::Permanent, 2);
+    assert!(
+        matches!(recovered, IntentResult::Updated { .. }),
+        "{recovered:?}"
+    );
+    let (wrong, after_ms) = run_with_failures(FailureKind::Permanent, 10_000);
+    let class = Class::HealthGateFailed;
+    assert!(
+        matches!(&wrong, IntentResult::Failed { step: Step::Soaking, class: of, detail } if *of == class && detail.contains("0.7")),
+        "{wrong:?}"
+    );
+    assert!(after_ms >= grace_ms, "{after_ms}");
+    let (inconclusive, after_ms) = run_with_failures(FailureKind::Transient, 40);
+    assert!(
+        matches!(inconclusive, IntentResult::Updated { .. }),
+        "{inconclusive:?}"
+    );
+    assert!(after_ms > 2 * grace_ms, "{after_ms}");
+
+    let mut rig = soaking();
+    let failure = |kind| ("check", Failure::new(kind, "no"));
+    rig.failures = vec![failure(FailureKind::Permanent)];
+    rig.failures
+        .extend(vec![failure(FailureKind::Transient); 40]);
+    let after_outage = rig.finish();
+    assert!(
+        matches!(after_outage, IntentResult::Updated { .. }),
+        "{after_outage:?}"
+    );
+}
+
+#[test]
+fn unlisted_node_rejoins_on_its_own_health() {
+    let mut rig = Harness::new();
+    rig.peers = BTreeMap::from([("node-2".to_owned(), None)]);
+    rig.apply_intent(update());
+    while !rig.entered_steps().contains(&Step::Rejoining) {
+        rig.run_for(250);
+    }
+    rig.run_for(9_000);
+    assert!(!rig.ready, "a peer may list it yet");
+    rig.run_for(2_000);
+    assert!(
+        rig.ready,
+        "the node should stop waiting for peers that never list it"
+    );
+    let rejoin = Rejoin::Own;
+    assert_eq!(rig.finish(), IntentResult::Updated { rejoin });
+}
+
+#[test]
+fn rollback_does_not_soak() {
+    let mut rig = soaking();
+    rig.finish();
+    rig.reports.clear();
+    rig.apply_intent(rollback(false));
+    while !rig.entered_steps().contains(&Step::Soaking) {
+        rig.run_for(250);
+    }
+    let work = rig.host.ledger.work.as_ref().expect("its work");
+    assert!(
+        work.is_answered(),
+        "a rollback should finish without soaking"
+    );
+    let rejoin = Rejoin::Own;
+    assert_eq!(rig.finish(), IntentResult::RolledBack { rejoin });
+}
+
+#[test]
+fn stale_probe_does_not_complete_soak() {
+    for (age_ms, ends) in [(HEALTH_AGE_MAX.0, true), (HEALTH_AGE_MAX.0 + 1, false)] {
+        let mut rig = soaking();
+        let probe = rig.host.memory.probe.as_ref().expect("a probe");
+        rig.now.ms = probe.at_ms + age_ms;
+        let actions = advance(&mut rig.host, Input::Tick, rig.now);
+        let checks = |action: &Action| {
+            matches!(
+                action,
+                Action::Run {
+                    effect: Effect::Check { .. },
+                    ..
+                }
+            )
+        };
+        let ended = actions.iter().any(checks);
+        assert_eq!(
+            (ended, actions.contains(&Action::HealthProbe)),
+            (ends, !ends)
+        );
+    }
+}
+
+#[test]
+fn node_fails_only_after_health_grace() {
+    let grace_ms = Harness::deadlines().health_grace.0;
+    for (unhealthy_ms, fails) in [(grace_ms, false), (grace_ms + 1, true)] {
+        let mut rig = soaking();
+        rig.unhealthy.insert(new().digest);
+        rig.run_for(250);
+        let since_ms = rig.host.memory.unhealthy_since_ms;
+        rig.now.ms = since_ms.expect("the database is unhealthy") + unhealthy_ms;
+        rig.send(Input::HealthProbe(rig.probe()));
+        let step = rig.host.ledger.step();
+        assert_eq!(step.is_none(), fails, "{unhealthy_ms}");
+    }
+}
+
+/// The node still keeps its slot until a peer sees it.
+#[test]
+fn standalone_database_serves_before_peers_see_it() {
+    let mut rig = Harness::new();
+    (rig.serves_alone, rig.unseen_by_peers) = (true, true);
+    rig.apply_intent(update());
+    while !rig.entered_steps().contains(&Step::Rejoining) {
+        rig.run_for(250);
+    }
+    assert!(rig.ready && !rig.host.ledger.drained);
+    assert_eq!(rig.applied.answered, None);
+    rig.unseen_by_peers = false;
+    let peers = Rejoin::Peers;
+    assert_eq!(rig.finish(), IntentResult::Updated { rejoin: peers });
+    assert_eq!(
+        rig.effects.iter().filter(|act| **act == "undrain").count(),
+        1
+    );
+}

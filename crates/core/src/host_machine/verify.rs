@@ -1,0 +1,313 @@
+//! The steps after the restart: `Verifying`, `Rejoining` and `Soaking`.
+//!
+//! The database must be healthy at the expected version before the node returns to rotation. It
+//! must then stay healthy before the host reports success, which frees the node's slot for the next
+//! update. This keeps a bad release from reaching clients or further nodes.
+
+use std::collections::BTreeMap;
+
+use super::action::Effect;
+use super::context::{Flow, StepContext};
+use super::input::{FailureKind, HealthProbe};
+use super::ledger::{Phase, Work};
+use crate::base::duration::{Millis, format_duration};
+use crate::base::failure::Class;
+use crate::base::limits::HEALTH_AGE_MAX;
+use crate::fleet::intent::Goal;
+use crate::fleet::observation::Rejoin;
+use crate::plans::progress::Step;
+
+/// The interval between peer queries. Databases exchange heartbeats every few seconds.
+const PEER_QUERY_INTERVAL: Millis = Millis(500);
+const PEERS_TIMEOUT: Millis = Millis(2_000);
+/// How long to wait for any peer to list this node before relying on the node's own health.
+///
+/// Aegis contacts its peers after two seconds and then every five. If authentication is enabled, it
+/// rejects its own peers and their lists stay empty.
+const PEER_LISTING_TIMEOUT: Millis = Millis(10_000);
+/// This many crashes fail verification immediately, without waiting for the timeout.
+const CRASHES_MAX: u64 = 3;
+/// The delay before a failed undrain is retried.
+const UNDRAIN_RETRY_INTERVAL: Millis = Millis(1_000);
+/// The delay before the host checks are run again.
+const CHECK_RETRY_INTERVAL: Millis = Millis(2_000);
+const CHECK_TIMEOUT: Millis = Millis(10_000);
+
+impl StepContext<'_> {
+    /// Waits for enough consecutive healthy probes at the expected version, then runs the data
+    /// checks.
+    pub fn drive_verifying(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+        let deadlines = &work.intent.deadlines;
+        // Require at least one, because zero would disable verification.
+        let enough = deadlines.health_successes.max(1);
+        if self.memory.good_probes >= enough {
+            if let Some(flow) = self.verify_data(work) {
+                return flow;
+            }
+            // Return to rotation early if the database needs no peers. `Rejoining` retries a failed
+            // undrain.
+            let is_due = probe.serves_alone && work.failure.is_none();
+            if is_due && !self.waits_for_others(work) {
+                if self.ledger.drained {
+                    return self.run_for_work(Effect::Undrain);
+                }
+                self.set_ready(true);
+            }
+            return self.enter(Step::Rejoining);
+        }
+        if self.count_crashes(work, probe) >= CRASHES_MAX {
+            let detail = format!(
+                "the database restarted unexpectedly {CRASHES_MAX} times during verification"
+            );
+            return self.fail(Step::Verifying, Class::HealthGateFailed, detail);
+        }
+        if self.memory.wrong_versions >= enough {
+            let wanted = work
+                .intent
+                .goal
+                .target_binary()
+                .map(|binary| binary.version.as_str());
+            let detail = match (probe.database.version.as_deref(), wanted) {
+                (Some(reported), Some(wanted)) => {
+                    format!(
+                        "the database reports version {reported}, but the plan expects {wanted}"
+                    )
+                }
+                _ => probe.describe(),
+            };
+            return self.fail(Step::Verifying, Class::VersionMismatch, detail);
+        }
+        // Do not time out in the middle of a run of healthy probes.
+        if self.elapsed(work.since_ms) >= deadlines.verify.0 && self.memory.good_probes == 0 {
+            let class = if self.memory.wrong_versions > 0 {
+                Class::VersionMismatch
+            } else {
+                Class::HealthGateFailed
+            };
+            let detail = format!(
+                "{}, {} after it started",
+                probe.describe(),
+                format_duration(deadlines.verify.0)
+            );
+            return self.fail(Step::Verifying, class, detail);
+        }
+        Flow::Wait
+    }
+
+    /// Counts the crashes during verification. It also uses the process manager's count, because
+    /// probes rarely see a process that exits at startup.
+    fn count_crashes(&mut self, work: &Work, probe: &HealthProbe) -> u64 {
+        let seen = self.memory.restarts.iter();
+        let seen = seen.filter(|(at_ms, _)| *at_ms > work.since_ms).count();
+        let count = probe.managed.restarts;
+        let before = *self.memory.restarts_before.get_or_insert(count);
+        (seen as u64).max(count.saturating_sub(before))
+    }
+
+    /// Returns the node to rotation. The parts are: 0, wait until a peer sees the node; 1, undrain;
+    /// 2, become ready and wait for `ready_settle`.
+    pub fn drive_rejoining(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+        let deadlines = &work.intent.deadlines;
+        if let Some(flow) = self.fail_if_unhealthy(work, probe) {
+            return flow;
+        }
+        let late = self.elapsed(work.since_ms) >= deadlines.rejoin.0;
+        match work.part {
+            0 if work.rejoin.is_some() => self.next_part(),
+            0 if matches!(work.intent.goal, Goal::Rollback { .. }) => self.accept_own_health(),
+            0 if !is_listed_by_any_peer(work.peer_baselines.as_ref())
+                && (late
+                    || self.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0
+                        && has_peer_baseline(work)) =>
+            {
+                self.accept_own_health()
+            }
+            0 if late => {
+                let detail = match &work.failure {
+                    Some(failure) => format!("failed to query any peer: {}", failure.detail),
+                    None => "no healthy peer saw this database rejoin".to_owned(),
+                };
+                self.fail(Step::Rejoining, Class::RejoinFailed, detail)
+            }
+            0 => {
+                self.memory.retry_at_ms = self.now.ms.saturating_add(PEER_QUERY_INTERVAL.0);
+                self.run_for_work(Effect::AskPeers {
+                    timeout: PEERS_TIMEOUT,
+                })
+            }
+            1 if self.waits_for_others(work) => Flow::Wait,
+            1 if !self.ledger.drained => self.return_to_rotation(),
+            1 => match &work.failure {
+                Some(failure) if late => {
+                    self.fail_with_effect_error(Step::Rejoining, Class::RejoinFailed, failure)
+                }
+                Some(_) => {
+                    self.memory.retry_at_ms = self.now.ms.saturating_add(UNDRAIN_RETRY_INTERVAL.0);
+                    self.update_work(|work| work.failure = None);
+                    Flow::Continue
+                }
+                None => self.run_for_work(Effect::Undrain),
+            },
+            _ if !self.ledger.ready => self.return_to_rotation(),
+            _ if self.elapsed(work.since_ms) < deadlines.ready_settle.0 => Flow::Wait,
+            _ => self.enter(Step::Soaking),
+        }
+    }
+
+    /// Whether a hard fork must keep this node out of rotation until every node is verified.
+    /// Otherwise clients could write to a release that is rolled back because another node fails to
+    /// start it.
+    fn waits_for_others(&self, work: &Work) -> bool {
+        let applied = self.memory.applied.as_ref();
+        let behind = applied.is_none_or(|applied| applied.others_behind);
+        work.intent.hard_fork && !work.is_rollback() && behind
+    }
+
+    /// Accepts the node's own health as evidence that it has rejoined.
+    fn accept_own_health(&mut self) -> Flow {
+        self.update_work(|work| work.rejoin = Some(Rejoin::Own));
+        self.next_part()
+    }
+
+    /// Makes the node ready and starts the `ready_settle` timer.
+    fn return_to_rotation(&mut self) -> Flow {
+        let now_ms = self.now.ms;
+        self.set_ready(true);
+        self.update_work(|work| {
+            work.part = 2;
+            work.since_ms = now_ms;
+            work.failure = None;
+        });
+        Flow::Continue
+    }
+
+    /// Handles the peers' `last_seen` times. While the database is down they become the baseline.
+    /// In `Rejoining`, a later time shows that the node has rejoined.
+    pub fn handle_peer_responses(&mut self, peers: BTreeMap<String, Option<u64>>) {
+        let Some(work) = &mut self.ledger.work else {
+            return;
+        };
+        work.failure = None;
+        if work.phase != Phase::At(Step::Rejoining) {
+            work.peer_baselines = Some(peers);
+            self.next_part();
+            return;
+        }
+        let baselines = work.peer_baselines.get_or_insert_default();
+        if peers.is_empty() {
+            work.rejoin = Some(Rejoin::Own);
+        }
+        for (peer, seen) in peers {
+            match (baselines.get(&peer), seen) {
+                (Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
+                (Some(Some(baseline)), Some(seen)) if seen > *baseline => {
+                    work.rejoin = Some(Rejoin::Peers);
+                }
+                (Some(_), _) => {}
+                // This peer was not reachable earlier, so its first response is the baseline.
+                (None, _) => {
+                    baselines.insert(peer, seen);
+                }
+            }
+        }
+        if work.rejoin.is_some() {
+            self.memory.retry_at_ms = 0;
+        }
+    }
+
+    /// Waits until the database has been healthy for a full soak period, then runs the host checks.
+    pub fn drive_soaking(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
+        let deadlines = &work.intent.deadlines;
+        if let Some(flow) = self.fail_if_unhealthy(work, probe) {
+            return flow;
+        }
+        let is_rollback = matches!(work.intent.goal, Goal::Rollback { .. });
+        let soak = if is_rollback {
+            Millis(0)
+        } else {
+            deadlines.soak
+        };
+        let healthy_since = self.memory.healthy_since_ms;
+        let healthy_ms = healthy_since.map(|since| self.elapsed(since.max(work.since_ms)));
+        if healthy_ms.is_none_or(|healthy_ms| healthy_ms < soak.0) {
+            let longest = deadlines.soaking_max();
+            if self.elapsed(work.since_ms) >= longest.0 {
+                let detail = format!(
+                    "the database did not stay healthy for a full soak period within {longest}"
+                );
+                return self.fail(Step::Soaking, Class::HealthGateFailed, detail);
+            }
+            return Flow::Wait;
+        }
+        if self.elapsed(probe.at_ms) > HEALTH_AGE_MAX.0 {
+            // The probe is stale, so the host may have been suspended. Do not report success on old
+            // data.
+            self.request_probe();
+            return Flow::Wait;
+        }
+        // A rollback skips the host checks, so that a broken check cannot block it. Part 1 means
+        // that they passed.
+        if is_rollback || work.part > 0 {
+            return self.succeed(work);
+        }
+        self.run_host_checks(work)
+    }
+
+    /// Runs the host checks and handles their failures.
+    ///
+    /// A failing check gets the same grace period as an unhealthy database. A check that gives no
+    /// result is retried indefinitely, and the node keeps its slot. An outage of the check
+    /// therefore neither rolls back a good release nor lets a bad one continue.
+    fn run_host_checks(&mut self, work: &Work) -> Flow {
+        let Some(failure) = &work.failure else {
+            return self.run_for_work(Effect::Check {
+                hooks: work.hooks(),
+                timeout: CHECK_TIMEOUT,
+            });
+        };
+        let failing_ms =
+            u64::from(work.tries.saturating_sub(1)).saturating_mul(CHECK_RETRY_INTERVAL.0);
+        let grace = work.intent.deadlines.health_grace;
+        if failure.kind == FailureKind::Permanent && failing_ms > grace.0 {
+            return self.fail_with_effect_error(Step::Soaking, Class::HealthGateFailed, failure);
+        }
+        self.memory.retry_at_ms = self.now.ms.saturating_add(CHECK_RETRY_INTERVAL.0);
+        let check_failed = failure.kind == FailureKind::Permanent;
+        self.update_work(|work| {
+            work.failure = None;
+            // A missing result says nothing about the release, so it restarts the grace period.
+            work.tries = if check_failed { work.tries } else { 0 };
+        });
+        Flow::Continue
+    }
+
+    /// Fails the work if the database has been unhealthy for longer than `health_grace`. This needs
+    /// a recent probe, so that a suspended host does not fail a node on old data.
+    fn fail_if_unhealthy(&mut self, work: &Work, probe: &HealthProbe) -> Option<Flow> {
+        let Phase::At(step) = work.phase else {
+            return None;
+        };
+        let grace = work.intent.deadlines.health_grace;
+        let since = self.memory.unhealthy_since_ms?;
+        let unhealthy =
+            self.elapsed(since) > grace.0 && self.elapsed(probe.at_ms) <= HEALTH_AGE_MAX.0;
+        let detail = format!(
+            "health checks failed for longer than {grace}: {}",
+            probe.describe()
+        );
+        unhealthy.then(|| self.fail(step, Class::HealthGateFailed, detail))
+    }
+}
+
+/// Whether any peer has provided a baseline.
+fn has_peer_baseline(work: &Work) -> bool {
+    work.peer_baselines
+        .as_ref()
+        .is_some_and(|baselines| !baselines.is_empty())
+}
+
+/// Whether any peer lists this node. With authentication enabled, Aegis lists no peers at all, and
+/// treating that as a failure would fail every update.
+fn is_listed_by_any_peer(baselines: Option<&BTreeMap<String, Option<u64>>>) -> bool {
+    baselines.is_some_and(|baselines| baselines.values().any(Option::is_some))
+}

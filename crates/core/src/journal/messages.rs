@@ -1,0 +1,152 @@
+//! Helpers that build the operator-facing messages of journal facts (audit events) in
+//! `journal::fact`.
+
+use std::collections::BTreeSet;
+
+use crate::base::duration::format_duration;
+use crate::base::ids::NodeName;
+use crate::base::text::format_names;
+use crate::fleet::ca_rotation::Phase;
+use crate::fleet::observation::Database;
+use crate::plans::progress::Step;
+use crate::plans::spec::Kind;
+use crate::plans::window::Window;
+use crate::scopes::RollbackPreference;
+
+/// Describes the phase of a CA rotation. `None` means that it is complete.
+pub const fn describe_ca_phase(phase: Option<Phase>) -> &'static str {
+    match phase {
+        Some(Phase::Trust) => "CA rotation started",
+        Some(Phase::Show) => "members are switching to certificates from the new CA",
+        Some(Phase::Drop) => "members are removing the old CA",
+        None => "CA rotation completed; the old CA is no longer trusted",
+    }
+}
+
+/// Returns the verb phrase for a change of a plan's status.
+pub fn status_verb<'a>(from: &str, to: &'a str) -> &'a str {
+    match (from, to) {
+        ("Pending", "InProgress") => "started",
+        (_, "InProgress") => "resumed",
+        (_, "RollingBack") => "is rolling back",
+        (_, "Paused") => "paused",
+        (_, "Completed") => "completed",
+        (_, "RolledBack") => "was rolled back",
+        (_, "Failed") => "failed",
+        (_, "Cancelled") => "was cancelled",
+        _ => to,
+    }
+}
+
+/// Formats an optional detail as a suffix that starts with a colon.
+pub fn detail_suffix(detail: &Option<String>) -> String {
+    let detail = detail.as_ref().map(|detail| format!(": {detail}"));
+    detail.unwrap_or_default()
+}
+
+pub fn describe_scope(
+    scope: &NodeName,
+    nodes: &BTreeSet<NodeName>,
+    approvers: &BTreeSet<String>,
+    rollback: Option<RollbackPreference>,
+) -> String {
+    let nodes: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
+    let approvers: Vec<&str> = approvers.iter().map(String::as_str).collect();
+    let by = if approvers.is_empty() {
+        String::new()
+    } else {
+        format!("; approvers: {}", approvers.join(" and "))
+    };
+    let rollback_text = rollback.map_or_else(String::new, |rollback| {
+        format!("; {}", rollback.description())
+    });
+    format!("scope {scope}: {}{by}{rollback_text}", nodes.join(", "))
+}
+
+/// Describes when releases are rolled automatically, and for which cohorts.
+pub fn describe_schedule(window: Option<&Window>, cohorts: &BTreeSet<String>) -> String {
+    let Some(window) = window else {
+        return "releases are rolled only when an operator starts a roll".to_owned();
+    };
+    let cohorts: Vec<&str> = cohorts.iter().map(String::as_str).collect();
+    let also = if cohorts.is_empty() {
+        String::new()
+    } else {
+        format!("; including releases for {}", cohorts.join(" and "))
+    };
+    format!("new releases are rolled automatically: {window} (UTC){also}")
+}
+
+pub fn describe_drain_end(node: &NodeName, after_ms: u64) -> String {
+    match after_ms {
+        0 => format!("the drain of {node} ends now"),
+        _ => format!("the drain of {node} ends in {}", format_duration(after_ms)),
+    }
+}
+
+/// Describes the purpose of a new plan.
+pub fn describe_plan_purpose(kind: Kind, version: Option<&str>) -> String {
+    match kind {
+        Kind::Update => format!("to roll {}", version.unwrap_or("a release")),
+        Kind::Restart => "to restart the databases".to_owned(),
+        Kind::Drain => "to drain nodes for maintenance".to_owned(),
+        Kind::Rollback => "to roll back".to_owned(),
+    }
+}
+
+/// Describes the step that a node entered. Returns `None` for steps that take only a moment.
+pub fn describe_step(node: &NodeName, step: Step) -> Option<String> {
+    match step {
+        Step::Flushing | Step::BackingUp | Step::Swapping => None,
+        _ => Some(format!("{node} is {}", step.description())),
+    }
+}
+
+/// Describes a host's result. Failures return `None`, because the node's status change reports
+/// them.
+pub fn describe_result(
+    node: &NodeName,
+    answer: &str,
+    detail: &Option<String>,
+    database: &Database,
+) -> Option<String> {
+    match (answer, &database.version) {
+        ("failed", _) => None,
+        ("staged", _) => Some(format!("{node} is staged and ready")),
+        ("returned", _) => Some(format!("{node} was reverted{}", detail_suffix(detail))),
+        (_, Some(version)) if database.healthy => Some(format!("{node} is running {version}")),
+        _ => None,
+    }
+}
+
+/// Describes a node's new status in its plan. Returns `None` if a host's result already reports the
+/// change.
+pub fn describe_node_status(node: &NodeName, to: &str, detail: &Option<String>) -> Option<String> {
+    let status_verb = match to {
+        "Failed" => "failed",
+        "NeedsOperator" => "needs an operator",
+        "Skipped" => "was skipped",
+        "Pending" => "will be retried",
+        _ => return None,
+    };
+    Some(format!("{node} {status_verb}{}", detail_suffix(detail)))
+}
+
+pub fn describe_invalidation(keys: &[String], epoch: u64) -> String {
+    match keys {
+        [] => format!("all cache entries older than cache epoch {epoch} were invalidated"),
+        [key] => format!("cache key {key} was invalidated at cache epoch {epoch}"),
+        keys => format!(
+            "{} cache keys were invalidated at cache epoch {epoch}",
+            keys.len()
+        ),
+    }
+}
+
+pub fn names(nodes: &[NodeName]) -> String {
+    let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
+    match names.len() {
+        ..=3 => names.join(" and "),
+        _ => format_names(&names),
+    }
+}

@@ -1,0 +1,56 @@
+//! Advances the rotation of the cluster's CA to its next phase, once every member has completed the
+//! current one.
+//!
+//! This keeps members at most one phase apart, so none of them rejects another's certificate.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::NodeName;
+use crate::fleet::ca_rotation::{CaRotation, Step};
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdvanceCaRotation {
+    /// The CA and phase that the members have completed.
+    pub step: Step,
+    /// The nodes that reported completing it within the last `HEALTH_AGE_MAX`.
+    pub ready: BTreeSet<NodeName>,
+}
+
+impl Apply for AdvanceCaRotation {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let Self { step, ready } = self;
+        let stale = |detail: &str| {
+            let detail = detail.to_owned();
+            Err(Refusal::StaleDecision { detail })
+        };
+        let Some(rotation) = state.head.authority.as_ref().filter(|it| it.step == *step) else {
+            return stale("the CA rotation is no longer in this phase");
+        };
+        // A host may have joined after the leader decided. Advancing would present it with
+        // certificates that it does not trust.
+        if state.nodes.keys().any(|node| !ready.contains(node)) {
+            return stale("a member has not completed this phase of the CA rotation");
+        }
+        let (authority, phase) = (step.authority, step.phase.next());
+        let certificate_pem = rotation.certificate_pem.clone();
+        state.head.authority = phase.map(|phase| CaRotation {
+            certificate_pem,
+            step: Step { authority, phase },
+        });
+        context
+            .facts
+            .push(Fact::AuthorityReplaced { authority, phase });
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,57 @@
+//! Pauses a plan or skips a node, according to `on_unreachable`, when the node's host has been
+//! unreachable for too long.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{Generation, NodeName, PlanId};
+use crate::plans::plan::Status;
+use crate::plans::strategy::OnUnreachable;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::{
+    check_not_stale, progress, stale, transition_node, transition_plan,
+};
+
+/// Applies only to a plan that is `InProgress`. A plan that is rolling back waits until its
+/// rollback deadline instead.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandleUnreachable {
+    pub plan: PlanId,
+    pub node: NodeName,
+    /// The node's generation when the leader decided.
+    pub after: Generation,
+}
+
+impl Apply for HandleUnreachable {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let (plan, name, after) = (self.plan, &self.node, self.after);
+        check_not_stale(state, plan, name, after)?;
+        let found = state.plan(plan)?;
+        if found.status != Status::InProgress {
+            return Err(stale(format!("plan {plan} is {}", found.status)));
+        }
+        let status = &progress(state, plan, name)?.status;
+        if status.skip(String::new()).is_err() {
+            return Err(stale(format!("{name} is {}", status.name())));
+        }
+        let text = state.stored_text();
+        match found.strategy.on_unreachable {
+            OnUnreachable::Pause => transition_plan(state, context, plan, |plan| {
+                plan.pause(plan.notice_until_run_ms.is_some())?;
+                plan.detail = Some(text.daemon_unreachable(name));
+                Ok(())
+            })?,
+            OnUnreachable::Skip => {
+                let reason = text.host_unreachable();
+                transition_node(state, context, plan, name, |status| status.skip(reason))?;
+            }
+        }
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,42 @@
+//! Records a loss of the database quorum: too many databases have been down for longer than the
+//! grace period. `quorum_loss` decides the effect on the plan.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{NodeName, PlanId};
+use crate::base::text::format_names;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::quorum_loss::handle_quorum_loss;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::stale;
+
+/// The leader proposes this from its health samples. `Tick` and `OpenTerm` detect a loss of the
+/// Raft quorum.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordQuorumLoss {
+    pub plan: PlanId,
+    /// The nodes whose databases are down.
+    pub lost: Vec<NodeName>,
+}
+
+impl Apply for RecordQuorumLoss {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let (plan, lost) = (self.plan, &self.lost);
+        let found = state.plan(plan)?;
+        if !found.status.is_active() || found.notice_until_run_ms.is_some() {
+            return Err(stale(format!("plan {plan} is {}", found.status)));
+        }
+        let names: Vec<&str> = lost.iter().map(NodeName::as_str).collect();
+        let cause = state
+            .stored_text()
+            .databases_unavailable(format_names(&names));
+        handle_quorum_loss(state, context, plan, cause)?;
+        Ok(Reply::Done)
+    }
+}

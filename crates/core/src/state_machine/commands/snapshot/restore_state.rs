@@ -1,0 +1,50 @@
+//! Restores a cluster-state backup into a new cluster: the settings, tokens, scopes, trusted
+//! repository and quarantined releases of the cluster that was lost.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::base64::Base64;
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Proposer};
+use crate::state_machine::managed_state;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreState {
+    /// The ID of the cluster that wrote the backup.
+    pub cluster: String,
+    /// The snapshot epoch of the state snapshot that certifies the rows.
+    pub epoch: u64,
+    pub rows: Vec<(String, Base64)>,
+}
+
+impl Apply for RestoreState {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::Record
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let has_own = state.head.next_plan > 0
+            || state.head.next_snapshot > 0
+            || !state.repositories.is_empty();
+        if has_own {
+            return Err(Refusal::NotNew);
+        }
+        let stored =
+            |(key, value): &(String, Base64)| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
+        let rows: Vec<_> = self.rows.iter().map(stored).collect();
+        managed_state::import(state, &rows).map_err(|why| Refusal::NoRecords { why })?;
+        state.head.snapshot_epoch = self.epoch;
+        context.facts.push(Fact::RecordsRestored {
+            cluster: self.cluster.clone(),
+            epoch: self.epoch,
+        });
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,100 @@
+//! The operator-managed part of the cluster state: settings, plans, tokens, the trusted repository,
+//! quarantines, scopes and minimum cache epochs.
+//!
+//! A state snapshot certifies these rows, a cluster-state backup contains them, and a new cluster
+//! can import them. Host reports and clocks are not included.
+
+use serde::{Deserialize, Serialize};
+
+use super::persistence;
+use super::state::{Cluster, State};
+use super::table::{Row, Stored, Table, decode, encode};
+use crate::access::token::{Permission, Token};
+use crate::base::digest::Digest;
+use crate::base::version;
+
+const KINDS: [&str; 6] = [
+    "plan",
+    "token",
+    "repository",
+    "quarantine",
+    "scope",
+    "floor",
+];
+const SETTINGS: &str = "settings";
+
+/// The operator-managed fields of the cluster metadata.
+#[derive(Serialize, Deserialize)]
+struct Settings {
+    cluster: Option<Cluster>,
+    version: version::Cluster,
+    next_plan: u64,
+    cache_floor: u64,
+}
+
+pub fn rows(state: &State) -> Result<Vec<Stored>, String> {
+    let settings = Settings {
+        cluster: state.head.cluster.clone(),
+        version: state.head.version,
+        next_plan: state.head.next_plan,
+        cache_floor: state.head.cache_floor,
+    };
+    let mut rows = vec![(SETTINGS.as_bytes().to_vec(), encode(&settings)?)];
+    let tables = state.tables().into_iter();
+    for table in tables.filter(|table| KINDS.contains(&table.kind())) {
+        rows.extend(table.all()?);
+    }
+    Ok(rows)
+}
+
+/// Returns the digest that a member signs for a state snapshot. It is equal on all members at the
+/// same entry.
+pub fn digest(state: &State) -> Result<Digest, String> {
+    Ok(persistence::digest_of(rows(state)?))
+}
+
+/// Returns the cluster version of the cluster that wrote a backup, if its rows record one.
+pub fn cluster_version<'a>(
+    mut rows: impl Iterator<Item = (&'a str, &'a [u8])>,
+) -> Option<version::Cluster> {
+    let (_, settings) = rows.find(|(key, _)| *key == SETTINGS)?;
+    persistence::cluster_version(SETTINGS, settings).ok()
+}
+
+/// Imports the rows of another cluster's backup.
+///
+/// Nodes and plans are not imported. Hosts report their state when they join, and the old cluster's
+/// journal has the history of its plans.
+pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), String> {
+    let is_settings = |(key, _): &&Stored| key == SETTINGS.as_bytes();
+    let settings = rows.iter().find(is_settings);
+    let (_, settings) = settings.ok_or_else(|| "the settings are missing".to_owned())?;
+    let settings: Settings = decode(SETTINGS, settings)?;
+    let others = rows.iter().filter(|row| !is_settings(row));
+    let other = persistence::restore(others.cloned())?;
+    if let (Some(own), Some(cluster)) = (&mut state.head.cluster, settings.cluster) {
+        own.settings = cluster.settings;
+    }
+    state.head.next_plan = state.head.next_plan.max(settings.next_plan);
+    state.head.cache_floor = state.head.cache_floor.max(settings.cache_floor);
+    // A join token was issued for a host of the old cluster.
+    let is_access_token = |token: &&Token| token.grants != Permission::Join;
+    insert_missing(
+        &mut state.tokens,
+        other.tokens.values().filter(is_access_token),
+    );
+    insert_missing(&mut state.repositories, other.repositories.values());
+    insert_missing(&mut state.quarantine, other.quarantine.values());
+    insert_missing(&mut state.scopes, other.scopes.values());
+    insert_missing(&mut state.floors, other.floors.values());
+    Ok(())
+}
+
+/// Inserts the rows whose keys are not in the table yet.
+fn insert_missing<'a, R: Row + 'a>(table: &mut Table<R>, rows: impl Iterator<Item = &'a R>) {
+    for row in rows {
+        if !table.contains_key(&row.key()) {
+            table.insert(row.clone());
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Decides when a plan has no work left, and sets its final status (I10).
+
+use super::awaits_retry_on_new_binary;
+use crate::base::ids::NodeName;
+use crate::base::text::format_names;
+use crate::fleet::node::Node;
+use crate::plans::plan::{Plan, Status};
+use crate::plans::progress::{self, Progress};
+use crate::plans::spec::Kind;
+use crate::state_machine::apply::Context;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::State;
+use crate::state_machine::transitions::transition_plan;
+
+/// Ends the plan if no node is in progress and no work remains.
+pub(super) fn end_if_finished(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+    host: Option<&NodeName>,
+) -> Result<(), Refusal> {
+    let id = plan.id;
+    // Fast path: the node that just reported is usually still in progress.
+    let reported = host.and_then(|name| plan.nodes.get(name).zip(state.nodes.get(name)));
+    if reported.is_some_and(|(progress, node)| is_updating(progress, node)) {
+        return Ok(());
+    }
+    let broken = names_with_status(plan, |status| {
+        matches!(status, progress::Status::NeedsOperator { .. })
+    });
+    let has_more = plan.status == Status::InProgress && !plan.nodes.values().rev().all(is_finished);
+    if (has_more && broken.is_empty() && !plan.cancelling)
+        || node_in_progress(state, plan).is_some()
+    {
+        return Ok(());
+    }
+    if !broken.is_empty() && !matches!(plan.status, Status::Paused { .. }) {
+        let why = state.stored_text().needs_operator(format_names(&broken));
+        return transition_plan(state, context, id, |plan| {
+            let cause = first_cause(plan).unwrap_or_default();
+            plan.fail(format!("{why}{cause}"))
+        });
+    }
+    if plan.cancelling {
+        return transition_plan(state, context, id, Plan::cancelled);
+    }
+    match plan.status {
+        Status::InProgress => end_forward(state, context, plan),
+        Status::RollingBack => end_rollback(state, context, plan),
+        _ => Ok(()),
+    }
+}
+
+/// Plans from before cluster version 2 keep the shorter text, which older members also compute.
+fn first_cause(plan: &Plan) -> Option<String> {
+    plan.data.as_ref()?;
+    plan.nodes.values().find_map(|node| match &node.status {
+        progress::Status::NeedsOperator { detail, .. } => Some(format!(": {detail}")),
+        _ => None,
+    })
+}
+
+const fn is_finished(node: &Progress) -> bool {
+    matches!(
+        node.status,
+        progress::Status::Updated | progress::Status::Skipped { .. }
+    )
+}
+
+/// Ends a plan whose nodes are all updated or skipped. Any skipped node makes it `Failed`, because
+/// the versions are mixed.
+fn end_forward(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
+    if plan.notice_until_run_ms.is_some() {
+        return Ok(());
+    }
+    let skipped = names_with_status(plan, |status| {
+        matches!(status, progress::Status::Skipped { .. })
+    });
+    if skipped.is_empty() {
+        return transition_plan(state, context, plan.id, Plan::complete);
+    }
+    transition_plan(state, context, plan.id, |plan| {
+        plan.fail(format!("skipped: {}", format_names(&skipped)))
+    })
+}
+
+/// Ends a finished rollback as `RolledBack`, or as `Failed` if any node may still run the new
+/// release.
+fn end_rollback(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
+    if plan
+        .nodes
+        .iter()
+        .any(|(name, node)| needs_rollback(plan, name, node))
+    {
+        return Ok(());
+    }
+    let left = |(name, node): &(&NodeName, &Progress)| {
+        let stays = matches!(
+            node.status,
+            // A node whose slot was released after its restart permit may run either binary.
+            progress::Status::Updated | progress::Status::Updating { .. }
+        );
+        let skipped = matches!(node.status, progress::Status::Skipped { .. });
+        let failed = matches!(node.status, progress::Status::Failed { .. });
+        // A node that was skipped before it got a permit never ran the new binary.
+        let stays = stays || (skipped && node.permitted);
+        stays
+            || (failed && !plan.rolls_back(name))
+            || awaits_retry_on_new_binary(state, plan, name, node)
+    };
+    let left = plan.nodes.iter().filter(left);
+    let new: Vec<String> = left.map(|(name, _)| name.to_string()).collect();
+    if new.is_empty() {
+        return transition_plan(state, context, plan.id, Plan::rolled_back);
+    }
+    let text = state.stored_text();
+    transition_plan(state, context, plan.id, |plan| {
+        let why = plan.detail.take().map(|why| format!("{why}; "));
+        let why = why.unwrap_or_default();
+        let what = match plan.kind {
+            Kind::Restart => text.still_on_new_settings(),
+            Kind::Update | Kind::Drain | Kind::Rollback => "still on the new release".to_owned(),
+        };
+        plan.fail(format!("{why}{what}: {}", format_names(&new)))
+    })
+}
+
+/// Returns whether the plan's rollback still has to roll back this node.
+pub fn needs_rollback(plan: &Plan, name: &NodeName, node: &Progress) -> bool {
+    let leaves = matches!(
+        node.status,
+        progress::Status::Failed { .. }
+            | progress::Status::Updated
+            | progress::Status::Updating { .. }
+            | progress::Status::RollingBack { .. }
+    );
+    // A node that already ran the target before the plan started has nothing to roll back.
+    let moved = node.permitted || matches!(node.status, progress::Status::Failed { .. });
+    plan.rolls_back(name) && leaves && moved
+}
+
+/// Returns a node whose host is working, or may be working, for this plan.
+///
+/// Once a node needs an operator, no other node is rolled back. Nodes that failed or are waiting
+/// for another grant then no longer count, or the plan would never end.
+pub(super) fn node_in_progress<'a>(state: &'a State, plan: &'a Plan) -> Option<&'a NodeName> {
+    let needs_operator =
+        |node: &Progress| matches!(node.status, progress::Status::NeedsOperator { .. });
+    let broken = plan.nodes.values().any(needs_operator);
+    plan.nodes
+        .join(&state.nodes)
+        .find_map(|(name, progress, node)| {
+            let given_up = match progress.status {
+                progress::Status::Skipped { .. } | progress::Status::NeedsOperator { .. } => true,
+                // A cancellation leaves a failed node as it is, so its host has no more work.
+                progress::Status::Failed { .. } => broken || plan.cancelling,
+                _ => broken && node.result.is_some(),
+            };
+            let works = node.slot.as_ref().is_some_and(|slot| slot.plan == plan.id) && !given_up;
+            (works || is_updating(progress, node)).then_some(name)
+        })
+}
+
+/// Returns whether the node is being updated. A node whose slot an operator released has no intent,
+/// and does not count.
+const fn is_updating(progress: &Progress, node: &Node) -> bool {
+    matches!(progress.status, progress::Status::Updating { .. }) && node.intent.is_some()
+}
+
+fn names_with_status(plan: &Plan, which: impl Fn(&progress::Status) -> bool) -> Vec<String> {
+    plan.nodes
+        .iter()
+        .filter(|(_, node)| which(&node.status))
+        .map(|(name, _)| name.to_string())
+        .collect()
+}

@@ -1,0 +1,58 @@
+//! Tests CA rotation. Each phase starts only after every member has completed the previous one.
+
+use crate::base::digest::Digest;
+use crate::fleet::ca_rotation::{Phase, Step};
+use crate::state_machine::commands::{AdvanceCaRotation, Command, StartCaRotation};
+use crate::state_machine::state::Reply;
+use crate::state_machine::test_log::{TestCluster, name};
+
+fn replace(new: &str) -> Command {
+    Command::StartCaRotation(StartCaRotation {
+        certificate_pem: new.to_owned(),
+        authority: Digest::of(new.as_bytes()),
+    })
+}
+
+fn step(new: &str, phase: Phase) -> Step {
+    let authority = Digest::of(new.as_bytes());
+    Step { authority, phase }
+}
+
+fn advance(step: Step, ready: &[u64]) -> Command {
+    let ready = ready.iter().map(|number| name(*number)).collect();
+    Command::AdvanceCaRotation(AdvanceCaRotation { step, ready })
+}
+
+fn current_step(log: &TestCluster) -> Option<Step> {
+    log.state.head.authority.as_ref().map(|known| known.step)
+}
+
+#[test]
+fn phase_advances_only_when_all_members_are_ready() {
+    let mut log = TestCluster::with_nodes(3);
+    assert_eq!(log.apply_as_operator(replace("a")), Ok(Reply::Done));
+    for phase in [Phase::Trust, Phase::Show, Phase::Drop] {
+        let step = step("a", phase);
+        assert_eq!(current_step(&log), Some(step));
+        // `n3` is missing, because it joined after the leader's check or was unreachable.
+        assert!(log.is_stale(advance(step, &[1, 2])));
+        log.apply_as_leader(advance(step, &[1, 2, 3]));
+        assert!(log.is_stale(advance(step, &[1, 2, 3])), "once");
+    }
+    assert_eq!(current_step(&log), None);
+    assert_eq!(log.apply_as_operator(replace("b")), Ok(Reply::Done));
+}
+
+/// The new CA's key may be lost with the only host that held it, so it can be replaced at first.
+/// Once members present its certificates, it cannot.
+#[test]
+fn new_ca_is_replaceable_only_during_trust_phase() {
+    let mut log = TestCluster::with_nodes(3);
+    log.apply_as_operator(replace("lost")).unwrap();
+    assert_eq!(log.apply_as_operator(replace("a")), Ok(Reply::Done));
+    assert!(log.is_stale(advance(step("lost", Phase::Trust), &[1, 2, 3])));
+    assert_eq!(log.apply_as_operator(replace("a")), Ok(Reply::Unchanged));
+    log.apply_as_leader(advance(step("a", Phase::Trust), &[1, 2, 3]));
+    assert_eq!(log.apply_as_operator(replace("b")), Ok(Reply::Unchanged));
+    assert_eq!(current_step(&log), Some(step("a", Phase::Show)));
+}

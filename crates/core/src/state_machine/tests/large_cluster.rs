@@ -1,0 +1,98 @@
+//! Tests large clusters. The data written for one node must not grow with the cluster, and the
+//! compact forms must lose no information.
+
+use std::collections::BTreeMap;
+
+use crate::fleet::intent::OthersHealthy;
+use crate::fleet::node::Node;
+use crate::plans::gates::Gate;
+use crate::plans::strategy::Strategy;
+use crate::state_machine::commands::{Command, Purpose};
+use crate::state_machine::persistence;
+use crate::state_machine::table::encode;
+use crate::state_machine::test_log::{PLAN, TestCluster, name};
+
+type Store = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// Writes the changed rows to `store` and returns the number of bytes written. Asserts that the
+/// store then holds exactly the state.
+fn write(log: &mut TestCluster, store: &mut Store) -> usize {
+    let mut bytes = 0;
+    for (key, value) in persistence::take_changed_rows(&mut log.state).unwrap() {
+        bytes += value.as_ref().map_or(0, Vec::len);
+        match value {
+            Some(value) => store.insert(key, value),
+            None => store.remove(&key),
+        };
+    }
+    assert!(
+        store
+            .clone()
+            .into_iter()
+            .eq(persistence::all_rows(&log.state).unwrap())
+    );
+    let read = persistence::restore(store.clone().into_iter().rev()).unwrap();
+    assert!(read == log.state);
+    log.state = read;
+    bytes
+}
+
+#[test]
+fn node_update_does_not_rewrite_other_nodes() {
+    let (mut log, mut store) = (TestCluster::rolling(60, Strategy::default()), Store::new());
+    write(&mut log, &mut store);
+    log.update(2);
+    assert!(write(&mut log, &mut store) < 5_000);
+
+    let mut whole = store.clone();
+    whole.retain(|key, _| !key.starts_with(b"plan/"));
+    whole.insert(
+        format!("plan/{:020}", PLAN.0).into(),
+        encode(&log.state.plans[&PLAN]).unwrap(),
+    );
+    let mut earlier = log.fork();
+    earlier.state = persistence::restore(whole.clone().into_iter()).unwrap();
+    earlier.update(3);
+    write(&mut earlier, &mut whole);
+    earlier.state.plans.remove(&PLAN);
+    write(&mut earlier, &mut whole);
+
+    for number in 1..=50 {
+        log.plan().nodes.remove(&name(number));
+        write(&mut log, &mut store);
+    }
+}
+
+#[test]
+fn compact_evidence_is_as_strict_as_full_evidence() {
+    let mut log = TestCluster::rolling(20, Strategy::default());
+    let compact_grant = |log: &TestCluster, unhealthy: &[u64], unreachable_node: u64| {
+        let Command::Grant(mut grant) = log.grant(2, Purpose::Update, unhealthy) else {
+            unreachable!("it is a grant");
+        };
+        grant
+            .evidence
+            .retain(|seen| seen.node != name(unreachable_node));
+        grant.others =
+            OthersHealthy::summarize(&mut grant.evidence, &grant.node, log.state.nodes.keys());
+        assert_eq!(grant.evidence.len(), 1 + unhealthy.len());
+        Command::Grant(grant)
+    };
+    let all_healthy = compact_grant(&log, &[], 0);
+    assert_eq!(log.rejection(1, all_healthy.clone()), None);
+    assert_eq!(
+        log.blocking_gate(compact_grant(&log, &[7], 0)),
+        Some(Gate::Outsiders)
+    );
+    assert_eq!(
+        log.blocking_gate(compact_grant(&log, &[], 7)),
+        Some(Gate::Outsiders)
+    );
+    // The node count is unchanged, but the evidence does not cover the new node.
+    let gone = log.state.nodes.remove(&name(20)).unwrap();
+    log.state.nodes.insert(Node {
+        name: name(21),
+        ..gone
+    });
+    assert_eq!(log.blocking_gate(all_healthy), Some(Gate::Databases));
+}

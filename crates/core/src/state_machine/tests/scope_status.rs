@@ -1,0 +1,156 @@
+//! Tests the status of a scope (a group of nodes): its residency, which is what the nodes run, and
+//! its transition, which is the operation in progress.
+
+use std::collections::BTreeSet;
+
+use crate::fleet::observation::{Database, IntentResult, Notice, Rejoin, Report};
+use crate::plans::strategy::Strategy;
+use crate::state_machine::commands::{CancelPlan, Command, Purpose, RollBackPlan};
+use crate::state_machine::scope_status::Residency::{Coexisting, LegacyOnly, TargetOnly};
+use crate::state_machine::scope_status::Transition::{
+    AwaitingCutover, CuttingOver, Idle, RollingBack,
+};
+use crate::state_machine::scope_status::{PRODUCT, Residency, ScopeStatus, Transition};
+use crate::state_machine::test_log::{PLAN, TestCluster, execute, healthy, name, new, old, spec};
+
+fn status_of(log: &TestCluster, nodes: impl IntoIterator<Item = u64>) -> (Residency, Transition) {
+    let nodes: BTreeSet<_> = nodes.into_iter().map(name).collect();
+    let standing = ScopeStatus::of(&log.state, &nodes);
+    (standing.residency, standing.transition)
+}
+
+fn create(log: &mut TestCluster) {
+    let plan = Command::CreatePlan(spec(Strategy::default()));
+    log.apply_as_operator(plan).unwrap();
+}
+
+#[test]
+fn status_follows_update_and_rollback() {
+    let mut log = TestCluster::with_nodes(3);
+    assert_eq!(status_of(&log, 1..=3), (LegacyOnly, Idle));
+    create(&mut log);
+    assert_eq!(status_of(&log, 1..=3), (LegacyOnly, AwaitingCutover));
+    log.apply_as_operator(execute()).unwrap();
+    assert_eq!(status_of(&log, 1..=3), (LegacyOnly, CuttingOver));
+    let mut log = TestCluster::rolling(3, Strategy::default());
+    log.update(2);
+    assert_eq!(status_of(&log, 1..=3), (Coexisting, CuttingOver));
+    assert_eq!(
+        status_of(&log, 2..=2),
+        (TargetOnly, CuttingOver),
+        "of that node alone"
+    );
+    let roll_back = Command::RollBackPlan(RollBackPlan {
+        plan: PLAN,
+        nodes: None,
+        data: Default::default(),
+    });
+    log.apply_as_operator(roll_back).unwrap();
+    assert_eq!(status_of(&log, 1..=3), (Coexisting, RollingBack));
+    log.apply_as_leader(log.grant(2, Purpose::Rollback { marked: false }, &[]));
+    log.node(2).database = healthy(old());
+    log.answer(
+        2,
+        IntentResult::RolledBack {
+            rejoin: Rejoin::Own,
+        },
+        true,
+    )
+    .unwrap();
+    assert_eq!(status_of(&log, 1..=3), (LegacyOnly, Idle));
+}
+
+#[test]
+fn pending_plan_does_not_hide_running_plan() {
+    let mut log = TestCluster::rolling(3, Strategy::default());
+    log.update(2);
+    create(&mut log);
+    assert_eq!(status_of(&log, 1..=3), (Coexisting, CuttingOver));
+    log.apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
+        .unwrap();
+    assert_eq!(status_of(&log, 1..=3), (Coexisting, AwaitingCutover));
+}
+
+fn cancel(log: &mut TestCluster) {
+    log.apply_as_operator(CancelPlan { plan: PLAN }.into())
+        .unwrap();
+}
+
+fn roll_back(log: &mut TestCluster) {
+    let (plan, nodes) = (PLAN, None);
+    log.apply_as_operator(
+        RollBackPlan {
+            plan,
+            nodes,
+            data: Default::default(),
+        }
+        .into(),
+    )
+    .unwrap();
+}
+
+/// Returns four nodes in the given transition. If the plan has started, `n4` is updated. Its
+/// database is down, so it does not affect the residency.
+fn cluster_in(transition: Transition) -> TestCluster {
+    let mut log = TestCluster::with_nodes(4);
+    if transition == AwaitingCutover {
+        create(&mut log);
+    } else {
+        log = TestCluster::rolling(4, Strategy::default());
+        log.update(4);
+    }
+    match transition {
+        Idle => cancel(&mut log),
+        RollingBack => roll_back(&mut log),
+        AwaitingCutover | CuttingOver => {}
+    }
+    log.node(4).database.digest = None;
+    log
+}
+
+#[test]
+fn every_edge_of_residency_and_transition_is_taken() {
+    let mut taken = BTreeSet::new();
+    let mut take = |mut log: TestCluster, event, act: &dyn Fn(&mut TestCluster)| {
+        let scope = (2..=4).map(name).collect();
+        let from = ScopeStatus::of(&log.state, &scope).name();
+        act(&mut log);
+        taken.insert((from, event, ScopeStatus::of(&log.state, &scope).name()));
+    };
+    let with = |transition, second: &Database, third: &Database| {
+        let mut log = cluster_in(transition);
+        (log.node(2).database, log.node(3).database) = (second.clone(), third.clone());
+        log
+    };
+    let (on_old, on_new, down) = (healthy(old()), healthy(new()), Database::default());
+    for (second, third) in [(&on_old, &on_old), (&on_new, &on_old), (&on_new, &on_new)] {
+        let at = |transition| with(transition, second, third);
+        take(at(AwaitingCutover), "execute", &|log| {
+            log.apply_as_operator(execute()).unwrap();
+        });
+        take(at(AwaitingCutover), "cancelled", &cancel);
+        take(at(CuttingOver), "turn", &roll_back);
+        take(at(CuttingOver), "end", &cancel);
+        take(at(Idle), "roll_back", &roll_back);
+        take(at(RollingBack), "end", &|log| {
+            log.apply_as_leader(log.grant(4, Purpose::Rollback { marked: false }, &[]));
+            log.node(4).database.installed = Some(old().digest);
+            let rejoin = Rejoin::Own;
+            log.answer(4, IntentResult::RolledBack { rejoin }, true)
+                .unwrap();
+        });
+    }
+    for transition in [Idle, AwaitingCutover, CuttingOver, RollingBack] {
+        for third in [&on_old, &on_new, &down] {
+            for (from, to) in [(&on_old, &on_new), (&on_new, &on_old)] {
+                take(with(transition, from, third), "report", &|log| {
+                    log.node(2).database = to.clone();
+                    log.report(2, Report::Noticed(Notice::Changed)).unwrap();
+                });
+            }
+        }
+    }
+    let drawn = PRODUCT.iter();
+    let drawn = drawn.map(|(from, event, to)| (from.to_string(), *event, to.to_string()));
+    assert_eq!(taken, drawn.collect());
+}

@@ -1,0 +1,174 @@
+//! Validates a plan request against the cluster state, both when the plan is created and when it is
+//! executed.
+
+use std::collections::BTreeSet;
+
+use super::quarantine;
+use super::refusal::Refusal;
+use super::state::State;
+use crate::base::address::redact_url;
+use crate::base::duration::format_duration;
+use crate::base::ids::NodeName;
+use crate::base::limits::URL_LENGTH_MAX;
+use crate::base::quorum_math::majority;
+use crate::plans::origins::Origins;
+use crate::plans::spec::Release;
+use crate::plans::strategy::Strategy;
+use crate::plans::version;
+use crate::plans::window::Window;
+
+/// Checks the release, the selected nodes (`None` for all) and the strategy of a plan.
+pub fn check_request(
+    state: &State,
+    release: Option<&Release>,
+    nodes: Option<&BTreeSet<NodeName>>,
+    strategy: &Strategy,
+) -> Result<(), Refusal> {
+    if let Some(release) = release {
+        check_url(state, &release.url)?;
+        quarantine::check(state, release)?;
+        if strategy.hard_fork && release.prevents_rollback() {
+            return Err(Refusal::WayBackNeeded);
+        }
+    }
+    if nodes.is_some_and(BTreeSet::is_empty) {
+        return Err(Refusal::EmptyNodes);
+    }
+    let all: BTreeSet<NodeName> = state.nodes.keys().cloned().collect();
+    let names = nodes.unwrap_or(&all);
+    let is_observe_only =
+        |name: &&NodeName| state.nodes.get(name).is_some_and(|node| node.observe_only);
+    let watched: Vec<NodeName> = names.iter().filter(is_observe_only).cloned().collect();
+    if !watched.is_empty() {
+        return Err(Refusal::NotArmed { nodes: watched });
+    }
+    if let Some(release) = release {
+        check_upgrade_path(state, release, names)?;
+    }
+    for name in names {
+        let node = state.node(name)?;
+        let running = node.database.version.as_deref();
+        if let (Some(release), Some(running)) = (release, running)
+            && version::is_older(&release.version, running)
+            && !strategy.allow_downgrade
+        {
+            return Err(Refusal::Downgrade {
+                node: name.clone(),
+                running: running.to_owned(),
+                asked: release.version.to_string(),
+            });
+        }
+        if let (Some(runs), Some(installed)) = (node.database.digest, node.database.installed)
+            && runs != installed
+            && !strategy.allow_drift
+        {
+            let detail = format!(
+                "{} is running, but {} is installed",
+                runs.short(),
+                installed.short()
+            );
+            return Err(Refusal::Drift {
+                node: name.clone(),
+                detail,
+            });
+        }
+    }
+    check_window(strategy)?;
+    check_budget(state, strategy)
+}
+
+/// Rejects a window that is too short to update one node, because the plan would wait forever.
+pub fn check_window(strategy: &Strategy) -> Result<(), Refusal> {
+    let takes = strategy.estimate_duration(1, &strategy.deadlines).0;
+    let is_short = |window: &&Window| window.length_ms() < takes;
+    match strategy.window.as_ref().filter(is_short) {
+        Some(window) => Err(Refusal::WindowTooShort {
+            window: window.to_string(),
+            takes: format_duration(takes),
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Rejects a release if a node runs a version older than its `upgrades_from`.
+pub fn check_upgrade_path(
+    state: &State,
+    release: &Release,
+    names: &BTreeSet<NodeName>,
+) -> Result<(), Refusal> {
+    let Some(from) = &release.upgrades_from else {
+        return Ok(());
+    };
+    for name in names {
+        let running = state.node(name)?.database.version.as_deref();
+        if let Some(running) = running.filter(|running| version::is_newer(from, running)) {
+            return Err(Refusal::TooFar {
+                node: name.clone(),
+                running: running.to_owned(),
+                asked: release.version.to_string(),
+                from: from.to_string(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a URL that is too long or is not on the cluster's allowlist.
+pub fn check_url(state: &State, url: &str) -> Result<(), Refusal> {
+    let allowed = state
+        .head
+        .cluster
+        .as_ref()
+        .map(|cluster| cluster.settings.url_allow.clone())
+        .unwrap_or_default();
+    let why = if url.len() > URL_LENGTH_MAX {
+        "it is too long".to_owned()
+    } else {
+        match Origins::parse(&allowed).and_then(|origins| origins.check(url)) {
+            Ok(_) => return Ok(()),
+            Err(not_allowed) => not_allowed.why,
+        }
+    };
+    Err(Refusal::UrlNotAllowed {
+        url: redact_url(url).chars().take(200).collect(),
+        why,
+        allowed,
+    })
+}
+
+/// Checks `max_unavailable` and `min_available` against the size of the cluster.
+///
+/// Rejects a budget that could never update a node, that could cost the voters their majority, or
+/// that stops every database without `allow_downtime`.
+pub fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
+    let (nodes, down) = (state.nodes.len(), strategy.max_unavailable as usize);
+    if down == 0 {
+        return Err(Refusal::QuorumUnsafe {
+            detail: "max_unavailable is 0, so no node can be updated".to_owned(),
+        });
+    }
+    let floor = strategy.min_available_of(nodes);
+    if nodes.saturating_sub(1) < floor {
+        return Err(Refusal::QuorumUnsafe {
+            detail: format!("min_available is {floor} of {nodes} nodes, so no node can be stopped"),
+        });
+    }
+    if nodes > 1 && down >= nodes && floor == 0 && !strategy.allow_downtime {
+        return Err(Refusal::QuorumUnsafe {
+            detail: format!("all {nodes} databases could be down at once"),
+        });
+    }
+    if (nodes < 2 || floor == 0) && !strategy.allow_downtime {
+        return Err(Refusal::NoSecondNode);
+    }
+    let voters = state.head.membership.voters.len();
+    // Compare with all nodes: in a large cluster most nodes do not vote, and each grant checks the
+    // voters separately.
+    let is_short = voters >= 3 && nodes.saturating_sub(down) < majority(voters);
+    // A hard fork stops every database by design, and the daemons keep running.
+    if is_short && !strategy.hard_fork {
+        let detail = format!("with {down} hosts down, the {voters} voters would have no majority");
+        return Err(Refusal::QuorumUnsafe { detail });
+    }
+    Ok(())
+}

@@ -1,0 +1,79 @@
+//! Sends HTTP requests to a database, with a timeout and a limit on the response size. Redirects
+//! are not followed.
+
+use std::time::Duration;
+
+use aegis_updates_http_client as http_client;
+use aegis_updates_http_client::TlsTrust;
+use reqwest::redirect::Policy;
+use reqwest::{Client, RequestBuilder, StatusCode};
+use serde_json::Value;
+
+use super::Error;
+
+/// A list of a thousand peers is a few hundred kilobytes.
+const BODY_MAX: usize = 4 << 20;
+
+/// A response whose body has been read into memory.
+pub struct BufferedResponse {
+    pub url: String,
+    pub status: StatusCode,
+    pub body: Vec<u8>,
+}
+
+impl BufferedResponse {
+    pub fn json(&self) -> Result<Value, Error> {
+        serde_json::from_slice(&self.body).map_err(|error| Error::InvalidResponse {
+            url: self.url.clone(),
+            why: error.to_string(),
+        })
+    }
+
+    /// Returns an error unless the status is 2xx.
+    pub fn require_success(self) -> Result<Self, Error> {
+        if self.status.is_success() {
+            Ok(self)
+        } else {
+            Err(Error::UnexpectedStatus {
+                status: self.status.as_u16(),
+                url: self.url,
+            })
+        }
+    }
+}
+
+pub fn client(timeout: Duration, trust: TlsTrust) -> Result<Client, Error> {
+    http_client::builder(trust)
+        .redirect(Policy::none())
+        .timeout(timeout)
+        // Do not pool connections. An idle one would count as a client while the database is being
+        // drained.
+        .pool_max_idle_per_host(0)
+        .build()
+        .map_err(Error::Client)
+}
+
+pub async fn send(request: RequestBuilder, url: &str) -> Result<BufferedResponse, Error> {
+    let failed = |source: reqwest::Error| Error::NoResponse {
+        url: url.to_owned(),
+        // The error message already includes the URL.
+        source: source.without_url(),
+    };
+    let mut response = request.send().await.map_err(failed)?;
+    let status = response.status();
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(failed)? {
+        if body.len() + chunk.len() > BODY_MAX {
+            return Err(Error::InvalidResponse {
+                url: url.to_owned(),
+                why: format!("the body exceeds {BODY_MAX} bytes"),
+            });
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(BufferedResponse {
+        url: url.to_owned(),
+        status,
+        body,
+    })
+}

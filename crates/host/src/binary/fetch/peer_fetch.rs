@@ -1,0 +1,376 @@
+//! Distributes binaries between members, so that only one host downloads a release from its origin.
+//!
+//! The nodes form a binary tree. The root downloads from the origin, and every other host streams
+//! the file from its parent while it is still arriving there. Each receiver verifies the digest, so
+//! a member is trusted no more than an origin. This file has both the fetching and the serving
+//! side.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::NodeName;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt as _};
+use hyper::body::Bytes;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::download::{Downloaded, download_from, find_local};
+use super::fetch_error::FetchError;
+use super::source::{ArtifactSource, ByteCounter, FROM_MEMBER, Limits, RELEASE_MAX, Transfer};
+use crate::binary::{Client, Error, archive};
+use crate::cluster_link::ClusterLink;
+use crate::files;
+use crate::files::run_blocking;
+
+/// Maximum size of one piece. Encrypting it must not delay a Raft heartbeat.
+const PIECE_MAX: usize = 256 << 10;
+/// How long a request waits for more bytes to arrive before it gets an empty piece.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long to wait for a member to start its own download before trying another source.
+const FIRST_PIECE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long a member has to report whether it has a binary. An unresponsive member is skipped.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_CONCURRENT_QUERIES: usize = 32;
+/// An offset past the end of any release. The piece at this offset has no bytes, and its `size`
+/// shows whether the member has the complete file.
+pub const OFFSET_PAST_END: u64 = RELEASE_MAX;
+
+/// A range of bytes from a file that a member has or is still downloading.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Piece {
+    /// Empty if no more bytes are available yet.
+    pub bytes: Bytes,
+    /// The size of the whole file, or `None` while it is still being downloaded.
+    pub size: Option<u64>,
+}
+
+/// The file that a host fetches, identified by its digest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FetchTarget {
+    /// A binary. If it arrives in an archive, it is extracted.
+    Binary(Digest),
+    /// An archive that is stored as it is, for a multi-file release.
+    Archive(Digest),
+}
+
+impl FetchTarget {
+    /// Selects `archive` if the release is unpacked as a whole, and the binary otherwise.
+    pub const fn of(program: Digest, archive: Option<Digest>) -> Self {
+        match archive {
+            Some(archive) => Self::Archive(archive),
+            None => Self::Binary(program),
+        }
+    }
+
+    pub const fn digest(&self) -> &Digest {
+        match self {
+            Self::Binary(digest) | Self::Archive(digest) => digest,
+        }
+    }
+}
+
+/// This process's active downloads, by destination path. A `.part` file alone does not show whether
+/// more bytes will arrive, because a crash may have left it behind.
+static ACTIVE_DOWNLOADS: Mutex<BTreeMap<PathBuf, FetchTarget>> = Mutex::new(BTreeMap::new());
+
+/// Registers a download as active until it is dropped.
+struct DownloadGuard(PathBuf);
+
+impl DownloadGuard {
+    fn register(directory: &Path, wanted: FetchTarget) -> Self {
+        let path = directory.join(wanted.digest().to_string());
+        with_active_downloads(|all| all.insert(path.clone(), wanted));
+        Self(path)
+    }
+}
+
+impl Drop for DownloadGuard {
+    fn drop(&mut self) {
+        with_active_downloads(|all| all.remove(&self.0));
+    }
+}
+
+fn with_active_downloads<T>(act: impl FnOnce(&mut BTreeMap<PathBuf, FetchTarget>) -> T) -> T {
+    act(&mut ACTIVE_DOWNLOADS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner))
+}
+
+/// Fetches a file into `directory`. Tries this node's parent in the tree, then any member that has
+/// the complete file, and finally the origin at `url`.
+pub async fn fetch(
+    link: &dyn ClusterLink,
+    client: &Client,
+    url: &str,
+    directory: &Path,
+    wanted: FetchTarget,
+    limits: &Limits,
+) -> Result<Downloaded, Error> {
+    let _guard = DownloadGuard::register(directory, wanted);
+    let expected = wanted.digest();
+    let end = Instant::now() + limits.deadline;
+    // Give a member only part of the remaining time, so that a deliberately slow one leaves time
+    // for the next source.
+    let share_of_limits = |part: u32| Limits {
+        deadline: end.saturating_duration_since(Instant::now()) / part,
+        ..limits.clone()
+    };
+    let mut excluded = Vec::new();
+    while let Some(name) = link.choose_source_peer(&excluded) {
+        let member = MemberSource {
+            link,
+            name: &name,
+            digest: *expected,
+        };
+        match download_from(&member, directory, expected, &share_of_limits(2)).await {
+            Err(error) if !is_local_error(&error) => {
+                tracing::warn!(member = %name, %error, "failed to fetch the release from a member; trying another source");
+                excluded.push(name);
+            }
+            done => return done,
+        }
+    }
+    // Prefer a copy in the cluster. It saves a download, and this host may be unable to reach the
+    // origin.
+    if let Some(found) =
+        fetch_from_any_member(link, &excluded, directory, expected, &share_of_limits(2)).await?
+    {
+        return Ok(found);
+    }
+    let origin = client.at(url)?;
+    if origin.upload_node().is_none() {
+        return download_from(&origin, directory, expected, &share_of_limits(1)).await;
+    }
+    Err(Error::Origin {
+        url: url.to_owned(),
+        doing: "fetch the release from",
+        trouble: FetchError::Other {
+            why: "no member has the file any more; upload it again with `aegis-updates roll VERSION --file FILE`"
+                .to_owned(),
+        },
+    })
+}
+
+/// Fetches a previous binary from any member that has it. A rebuilt host has no backups of its own
+/// to roll back to.
+pub async fn found(
+    link: &dyn ClusterLink,
+    directory: &Path,
+    expected: &Digest,
+    limits: &Limits,
+) -> Option<Downloaded> {
+    let found = fetch_from_any_member(link, &[], directory, expected, limits);
+    found.await.ok().flatten()
+}
+
+/// Returns the local copy, or fetches the file from any member that has all of it. Returns `None`
+/// if no member could provide it, and an error only for a local problem.
+async fn fetch_from_any_member(
+    link: &dyn ClusterLink,
+    excluded: &[NodeName],
+    directory: &Path,
+    expected: &Digest,
+    limits: &Limits,
+) -> Result<Option<Downloaded>, Error> {
+    if let Some(own) = find_local(directory, expected).await? {
+        return Ok(Some(own));
+    }
+    let peers = link.peers().into_iter();
+    let names = peers.filter_map(|peer| peer.name.parse::<NodeName>().ok());
+    let names = names.filter(|name| !excluded.contains(name));
+    let queries = names.map(|name| async {
+        let has = has_complete_file(link, &name, *expected).await;
+        has.then_some(name)
+    });
+    let mut holders = pin!(stream::iter(queries).buffer_unordered(MAX_CONCURRENT_QUERIES));
+    while let Some(holder) = holders.next().await {
+        let Some(name) = holder else { continue };
+        let member = MemberSource {
+            link,
+            name: &name,
+            digest: *expected,
+        };
+        match download_from(&member, directory, expected, limits).await {
+            Ok(found) => return Ok(Some(found)),
+            Err(error) if is_local_error(&error) => return Err(error),
+            Err(error) => {
+                tracing::warn!(member = %name, %error, "failed to fetch the binary from a member that has it")
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Whether the member has the complete file. A member that is still downloading reports no size.
+async fn has_complete_file(link: &dyn ClusterLink, name: &NodeName, digest: Digest) -> bool {
+    let response = timeout(
+        QUERY_TIMEOUT,
+        link.fetch_piece(name, digest, OFFSET_PAST_END),
+    )
+    .await;
+    matches!(response, Ok(Ok(Piece { size: Some(_), .. })))
+}
+
+/// Whether the error is a problem on this host, which another source would not fix.
+fn is_local_error(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Staging(_) | Error::NoSpace(_) | Error::Busy { .. }
+    )
+}
+
+/// Serves a piece of the file with this digest, starting at `offset`. Downloads go to the first of
+/// `directories`. Returns `None` if the file is neither present nor being downloaded.
+pub async fn piece(directories: [&Path; 2], digest: Digest, offset: u64) -> Option<Piece> {
+    let complete = directories.map(|directory| directory.join(digest.to_string()));
+    let part = files::beside(&complete[0], ".", ".part");
+    let end = Instant::now() + LONG_POLL_TIMEOUT;
+    loop {
+        let active = with_active_downloads(|all| all.get(&complete[0]).copied());
+        let (complete, part) = (complete.clone(), part.clone());
+        let found = run_blocking(move || read_available(&complete, &part, active, offset)).await?;
+        let is_ready = !found.bytes.is_empty() || found.size.is_some() || offset >= OFFSET_PAST_END;
+        if is_ready || Instant::now() >= end {
+            return Some(found);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Reads from the complete file if there is one, and otherwise from the active download. Blocking.
+fn read_available(
+    complete: &[PathBuf],
+    part: &Path,
+    active: Option<FetchTarget>,
+    offset: u64,
+) -> Option<Piece> {
+    if let Some(file) = complete.iter().find_map(|path| File::open(path).ok()) {
+        let size = file.metadata().ok()?.len();
+        let bytes = read(&file, offset)?;
+        let size = Some(size);
+        return Some(Piece { bytes, size });
+    }
+    let is_program = matches!(active?, FetchTarget::Binary(_));
+    // The download may not have created its file yet.
+    let bytes = match File::open(part) {
+        // Do not serve an archive's bytes to a member that wants the binary inside it.
+        Ok(file) if !(is_program && archive::is_archive(&file)) => read(&file, offset)?,
+        _ => Bytes::new(),
+    };
+    Some(Piece { bytes, size: None })
+}
+
+fn read(file: &File, offset: u64) -> Option<Bytes> {
+    let mut bytes = vec![0; PIECE_MAX];
+    let read = file.read_at(&mut bytes, offset).ok()?;
+    bytes.truncate(read);
+    Some(bytes.into())
+}
+
+/// Fetches a file from another member, piece by piece.
+struct MemberSource<'a> {
+    link: &'a dyn ClusterLink,
+    name: &'a NodeName,
+    digest: Digest,
+}
+
+impl MemberSource<'_> {
+    /// Requests a piece. The first one is retried, because the member may learn of the plan
+    /// slightly later than this host.
+    async fn piece(&self, offset: u64) -> Result<Piece, Error> {
+        let end = Instant::now() + FIRST_PIECE_TIMEOUT;
+        loop {
+            match self.link.fetch_piece(self.name, self.digest, offset).await {
+                Ok(piece) => return Ok(piece),
+                Err(why) if offset > 0 || Instant::now() >= end => {
+                    return Err(Error::Origin {
+                        url: self.name.to_string(),
+                        doing: "fetch the release from",
+                        trouble: FetchError::Other { why },
+                    });
+                }
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+}
+
+impl ArtifactSource for MemberSource<'_> {
+    fn counter(&self) -> &'static ByteCounter {
+        &FROM_MEMBER
+    }
+
+    fn name(&self) -> &str {
+        self.name.as_str()
+    }
+
+    fn send<'a>(&'a self, to: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let mut offset = 0;
+            loop {
+                let piece = to.paced(self.piece(offset)).await??;
+                offset += piece.bytes.len() as u64;
+                to.check_size(piece.size)?;
+                let is_complete = piece.size.is_some_and(|size| offset >= size);
+                if !piece.bytes.is_empty() && !to.push(piece.bytes).await? || is_complete {
+                    return Ok(());
+                }
+            }
+        })
+    }
+}
+
+/// Returns the parent of `own` in the distribution tree, or `None` if it must download from the
+/// origin. Each node has at most two children, so no host sends the file more than twice, whatever
+/// the cluster's size.
+pub fn sender<'a>(nodes: &[&'a NodeName], own: &NodeName) -> Option<&'a NodeName> {
+    let position = nodes.iter().position(|name| *name == own)?;
+    let parent = position.checked_sub(1)? / 2;
+    nodes.get(parent).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tree_has_one_root_and_at_most_two_children() {
+        let names: Vec<NodeName> = (100..200)
+            .map(|number| format!("n{number}").parse().unwrap())
+            .collect();
+        let nodes: Vec<&NodeName> = names.iter().collect();
+        let senders: Vec<_> = nodes.iter().map(|own| sender(&nodes, own)).collect();
+        assert_eq!(senders.iter().filter(|sender| sender.is_none()).count(), 1);
+        for name in &nodes {
+            let children = senders.iter().filter(|sender| **sender == Some(name));
+            assert!(children.count() <= 2);
+        }
+    }
+
+    #[tokio::test]
+    async fn pieces_come_from_complete_file_or_active_download() {
+        let (staged, backups) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let directories = [staged.path(), backups.path()];
+        let digest = Digest::of(b"whole");
+        let complete = backups.path().join(digest.to_string());
+        assert_eq!(piece(directories, digest, 0).await, None);
+        let path = staged.path().join(digest.to_string());
+        std::fs::write(files::beside(&path, ".", ".part"), "wh").unwrap();
+        assert_eq!(piece(directories, digest, 0).await, None, "left by a crash");
+        let active = DownloadGuard::register(staged.path(), FetchTarget::Binary(digest));
+        let found = piece(directories, digest, 1).await.unwrap();
+        assert_eq!((&found.bytes[..], found.size), (&b"h"[..], None));
+        drop(active);
+        std::fs::write(complete, "whole").unwrap();
+        let found = piece(directories, digest, 2).await.unwrap();
+        assert_eq!((&found.bytes[..], found.size), (&b"ole"[..], Some(5)));
+    }
+}

@@ -1,0 +1,91 @@
+//! The agent's interface to the cluster. The control layer implements it, so the agent does not
+//! depend on how members communicate.
+
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::intent::Permit;
+use aegis_updates_core::fleet::observation::Observation;
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::host_machine::AppliedState;
+use aegis_updates_core::plans::spec::Release;
+use aegis_updates_core::releases::repository::Repository;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+
+use super::adapter::Peer;
+use crate::binary::fetch::peer_fetch::Piece;
+
+/// Reads this member's replica of the cluster state, and sends requests to other members.
+pub trait ClusterLink: Send + Sync + 'static {
+    /// Returns this node's part of the applied state, or `None` if the node is not in it yet.
+    fn applied(&self) -> Option<AppliedState>;
+
+    /// Returns a receiver that wakes whenever the result of `applied` may have changed.
+    fn changes(&self) -> watch::Receiver<u64>;
+
+    /// Returns the latest term whose leader has started making decisions. A new leader has no
+    /// health samples from this host.
+    fn term(&self) -> u64;
+
+    /// The databases of the other nodes.
+    fn peers(&self) -> Vec<Peer>;
+
+    /// Returns the origins from which the cluster allows artifacts to be downloaded.
+    fn origins(&self) -> Vec<String>;
+
+    /// Returns the release repository that the cluster trusts, and the replicated wall time in
+    /// milliseconds.
+    fn repository(&self) -> (Option<Repository>, u64) {
+        (None, 0)
+    }
+
+    /// Returns a release that the cluster will roll automatically later.
+    fn upcoming_release(&self) -> Option<Release> {
+        None
+    }
+
+    /// Chooses the member from which to fetch a binary that all nodes of the plan need, or all
+    /// nodes of the cluster if there is no plan. Members in `excluded` are skipped. `None` means
+    /// that this host downloads from the origin.
+    fn choose_source_peer(&self, _excluded: &[NodeName]) -> Option<NodeName> {
+        None
+    }
+
+    /// Fetches part of a binary from another member, starting at `offset`.
+    fn fetch_piece(
+        &self,
+        _peer: &NodeName,
+        _digest: Digest,
+        _offset: u64,
+    ) -> BoxFuture<'_, Result<Piece, String>> {
+        Box::pin(async { Err("fetching from other members is not available".to_owned()) })
+    }
+
+    /// Returns the time since this host last knew that the cluster had a quorum.
+    fn contact_age(&self) -> Duration;
+
+    fn send_report(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>>;
+
+    /// Asked of the leader, who appends it only while its gates hold.
+    fn request_permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>>;
+
+    /// Sends a health sample to the leader. Samples are not written to the log.
+    fn send_sample(&self, sample: Sample) -> BoxFuture<'_, ()>;
+}
+
+/// Why a host's proposal is not known to have been applied.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProposalError {
+    /// The state machine rejected the command, and would reject it again.
+    #[error(transparent)]
+    Refused(Refusal),
+    /// The command is not in the log, for example because there is no leader.
+    #[error("{0}")]
+    NotWritten(String),
+    /// The command may be in the log, and may still commit.
+    #[error("the request may or may not have taken effect")]
+    OutcomeUnknown,
+}

@@ -1,0 +1,393 @@
+//! Runs the hooks and checks that are defined in this host's configuration file.
+//!
+//! Hooks are commands that run when the node is drained or returns to rotation, when a database
+//! backup must be restored, or when a plan names them. Checks decide whether a new release works on
+//! this host. The file is read again for each use.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind, Restore};
+use aegis_updates_core::plans::progress::Step;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::Executor;
+use crate::checks::{CheckFailure, Checks};
+use crate::files::run_blocking;
+use crate::lock::ExecutorLock;
+use crate::{adapter, subprocess};
+
+/// The timeout for the `after_undrain` hook.
+const UNDRAIN_HOOK_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval between retries of a failed `after_undrain` hook.
+const UNDRAIN_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The timeout for `after_drain` and named hooks. It is short because the node may be out of
+/// rotation while they run.
+const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The `[hooks]` section of the configuration. Each hook is a program followed by its arguments.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Hooks {
+    /// Runs after the node is drained and before its database stops. If it fails, the node returns
+    /// to rotation unchanged.
+    pub after_drain: Vec<String>,
+    /// Runs when the node may receive traffic again. If it fails, it is retried, and no other node
+    /// is updated until it succeeds.
+    pub after_undrain: Vec<String>,
+    /// Replaces the data with the database backup named in `BACKUP`, while the database is stopped.
+    /// Must be safe to run again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub restore: Vec<String>,
+    /// Hooks that run only for plans that name them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub named: BTreeMap<NodeName, NamedHook>,
+}
+
+/// The commands for `roll --hook NAME`. Both must be idempotent, because they may run again after a
+/// failure.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct NamedHook {
+    /// Runs after the node is drained and before its database stops. If it fails, the node returns
+    /// to rotation unchanged.
+    pub before: Vec<String>,
+    /// Runs once the node serves the new release. If it fails, the update fails on this node.
+    pub after: Vec<String>,
+}
+
+/// Selects the `before` or `after` command of a named hook.
+#[derive(Debug, Clone, Copy)]
+pub enum HookPhase {
+    Before,
+    After,
+}
+
+/// Loads the current checks and hooks from the configuration file. Blocking.
+pub type ConfigLoader = Arc<dyn Fn() -> Result<(Checks, Hooks), String> + Send + Sync>;
+
+/// Runs this host's hooks and checks, and remembers their latest failures.
+pub struct HookRunner {
+    /// The node's name.
+    node: String,
+    read: ConfigLoader,
+    /// The failure message from the latest run of the checks.
+    check_failure: Mutex<Option<String>>,
+    /// When and why the `after_undrain` hook last failed, until it succeeds.
+    undrain_failure: Mutex<Option<(Instant, String)>>,
+    /// Whether the plan's `after` hooks have succeeded. The checks run repeatedly, and the hooks
+    /// must not run with them each time.
+    after_hooks_done: Mutex<bool>,
+    /// Serializes the `after_drain` and `after_undrain` hooks, so that they run in order.
+    hook_lock: tokio::sync::Mutex<()>,
+}
+
+impl HookRunner {
+    pub fn new(node: String, read: ConfigLoader) -> Arc<Self> {
+        Arc::new(Self {
+            node,
+            read,
+            check_failure: Mutex::default(),
+            undrain_failure: Mutex::default(),
+            after_hooks_done: Mutex::default(),
+            hook_lock: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Returns an instance with no hooks and no checks.
+    pub fn empty() -> Arc<Self> {
+        Self::new(String::new(), Arc::new(|| Ok(Default::default())))
+    }
+
+    async fn load_config(&self) -> Result<(Checks, Hooks), String> {
+        let read = Arc::clone(&self.read);
+        run_blocking(move || read()).await
+    }
+
+    /// Returns a problem to report to the operator: a failing check during the soak, or a failed
+    /// `after_undrain` hook.
+    pub fn problem(&self, step: Option<Step>) -> Option<String> {
+        let check_failure = || locked(&self.check_failure).clone();
+        let check_failure = (step == Some(Step::Soaking)).then(check_failure).flatten();
+        check_failure.or_else(|| {
+            locked(&self.undrain_failure)
+                .as_ref()
+                .map(|(_, why)| why.clone())
+        })
+    }
+
+    /// Runs the `after_drain` hook, and cancels any pending retry of `after_undrain`.
+    pub async fn on_drained(&self, time_limit: Millis) -> Result<(), Failure> {
+        let _guard = self.hook_lock.lock().await;
+        *locked(&self.undrain_failure) = None;
+        *locked(&self.after_hooks_done) = false;
+        let result = match self.load_config().await {
+            Ok((_, hooks)) => subprocess::run(
+                &hooks.after_drain,
+                &self.node,
+                "",
+                time_limit.as_duration().min(HOOK_TIMEOUT),
+            )
+            .await
+            .map_err(|error| error.to_string()),
+            Err(why) => Err(why),
+        };
+        result.map_err(|why| {
+            Failure::new(
+                FailureKind::Permanent,
+                format!("hook after_drain failed: {why}"),
+            )
+        })
+    }
+
+    /// Returns the restore hook's command. Rejects a backup name with unsafe characters, because
+    /// the name comes from the Raft log and is passed to an operator's script.
+    pub async fn restore_command(&self, backup: &str) -> Result<Vec<String>, Failure> {
+        let (_, hooks) = self
+            .load_config()
+            .await
+            .map_err(|why| Failure::new(FailureKind::Transient, why))?;
+        let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-:+".contains(letter);
+        let why = if hooks.restore.is_empty() {
+            let what = "restore a backup automatically; set `restore` under [hooks] in this host's configuration";
+            adapter::Error::Unsupported { what }.to_string()
+        } else if backup.is_empty()
+            || backup.starts_with(['.', '-'])
+            || !backup.chars().all(is_plain)
+        {
+            format!(
+                "the database returned the backup name {backup:?}, which is not safe to pass to the restore hook"
+            )
+        } else {
+            return Ok(hooks.restore);
+        };
+        Err(Failure::new(FailureKind::Permanent, why))
+    }
+
+    pub async fn restore(&self, restore: &Restore, lock: &ExecutorLock) -> Result<(), Failure> {
+        let Restore { backup, timeout } = restore;
+        let command = self.restore_command(backup).await?;
+        let variables = [("NODE", self.node.as_str()), ("BACKUP", backup)];
+        let ran = subprocess::run_locked(lock, &command, &variables, timeout.as_duration()).await;
+        ran.map_err(|error| {
+            Failure::new(
+                FailureKind::Permanent,
+                format!("failed to restore database backup {backup}: {error}"),
+            )
+        })?;
+        // Sync every file system, because the hook may have written anywhere. After a power loss,
+        // the old binary starts automatically and needs the restored data.
+        run_blocking(rustix::fs::sync).await;
+        tracing::warn!(backup, "restored the database backup");
+        Ok(())
+    }
+
+    /// Checks that the plan's named hooks are defined, before the node is changed. Also resets the
+    /// `after` hooks for the new update.
+    pub async fn require_named(&self, names: &[NodeName]) -> Result<(), Failure> {
+        *locked(&self.after_hooks_done) = false;
+        self.resolve_named(names).await.map(drop)
+    }
+
+    pub async fn run_named(&self, names: &[NodeName], when: HookPhase) -> Result<(), Failure> {
+        for (name, named) in self.resolve_named(names).await? {
+            let (command, when) = match when {
+                HookPhase::Before => (named.before, "before"),
+                HookPhase::After => (named.after, "after"),
+            };
+            let ran = subprocess::run(&command, &self.node, "", HOOK_TIMEOUT).await;
+            ran.map_err(|error| {
+                let why = format!("hook {name}.{when} failed: {error}");
+                Failure::new(FailureKind::Permanent, why)
+            })?;
+        }
+        Ok(())
+    }
+
+    async fn resolve_named(
+        &self,
+        names: &[NodeName],
+    ) -> Result<Vec<(NodeName, NamedHook)>, Failure> {
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
+        let config_error = |why| Failure::new(FailureKind::Transient, why);
+        let (_, hooks) = self.load_config().await.map_err(config_error)?;
+        let found = names.iter().map(|name| {
+            let named = hooks.named.get(name).cloned();
+            named.map(|named| (name.clone(), named)).ok_or_else(|| {
+                let why = format!(
+                    "hook {name} is not defined on this host; add a [hooks.named.{name}] section to its configuration"
+                );
+                Failure::new(FailureKind::Permanent, why)
+            })
+        });
+        found.collect()
+    }
+
+    /// Runs the `after_undrain` hook. A failure never keeps the node out of rotation, but no other
+    /// node is updated until a retry succeeds.
+    pub async fn on_undrained(&self) {
+        let _guard = self.hook_lock.lock().await;
+        self.run_after_undrain().await;
+    }
+
+    async fn run_after_undrain(&self) {
+        let result = match self.load_config().await {
+            Ok((_, hooks)) => {
+                let ran =
+                    subprocess::run(&hooks.after_undrain, &self.node, "", UNDRAIN_HOOK_TIMEOUT)
+                        .await;
+                ran.map_err(|error| error.to_string())
+            }
+            Err(why) => Err(why),
+        };
+        let why = result
+            .err()
+            .map(|why| format!("hook after_undrain failed: {why}"));
+        if let Some(why) = &why {
+            tracing::warn!(why, "failed to announce that this node is back in rotation");
+        }
+        *locked(&self.undrain_failure) = why.map(|why| (Instant::now(), why));
+    }
+
+    /// Retries a failed `after_undrain` hook in the background, if a retry is due.
+    pub fn retry_undrain_hook(self: &Arc<Self>) {
+        let is_due = |failure: &(Instant, String)| failure.0.elapsed() >= UNDRAIN_RETRY_INTERVAL;
+        if locked(&self.undrain_failure).as_ref().is_some_and(is_due) {
+            let local = Arc::clone(self);
+            tokio::spawn(async move {
+                let _guard = local.hook_lock.lock().await;
+                // The node may have been drained again while this task waited for the lock.
+                if locked(&local.undrain_failure).is_some() {
+                    local.run_after_undrain().await;
+                }
+            });
+            // Reset the timer so that no second retry is spawned in the meantime.
+            if let Some((at, _)) = locked(&self.undrain_failure).as_mut() {
+                *at = Instant::now();
+            }
+        }
+    }
+
+    /// Runs the configured checks and returns the first failure. A failed `after_undrain` hook
+    /// counts as a transient failure.
+    async fn run_checks(&self, time_limit: Millis) -> Result<(), (FailureKind, String)> {
+        if let Some((_, why)) = locked(&self.undrain_failure).clone() {
+            return Err((FailureKind::Transient, why));
+        }
+        let (checks, _) = self
+            .load_config()
+            .await
+            .map_err(|why| (FailureKind::Transient, why))?;
+        for (name, check) in &checks {
+            let result = check.run(&self.node, time_limit.as_duration()).await;
+            result.map_err(|check_failure| match check_failure {
+                CheckFailure::Failed(why) => (
+                    FailureKind::Permanent,
+                    format!("check {name} failed: {why}"),
+                ),
+                CheckFailure::Unknown(why) => (
+                    FailureKind::Transient,
+                    format!("check {name} returned no result: {why}"),
+                ),
+            })?;
+        }
+        Ok(())
+    }
+}
+
+fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+    of.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Executor {
+    /// Runs the plan's `after` hooks once, and then this host's checks of the new release.
+    pub(super) async fn check(
+        &self,
+        hooks: &[NodeName],
+        time_limit: Millis,
+    ) -> Result<EffectOutput, Failure> {
+        if !*locked(&self.local.after_hooks_done) {
+            self.local.run_named(hooks, HookPhase::After).await?;
+            *locked(&self.local.after_hooks_done) = true;
+        }
+        let result = self.local.run_checks(time_limit).await;
+        *locked(&self.local.check_failure) = result.as_ref().err().map(|(_, why)| why.clone());
+        result
+            .map(|()| EffectOutput::Nothing)
+            .map_err(|(kind, why)| Failure::new(kind, why))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise a load balancer that is driven by the hooks would send clients to a database that
+    /// is about to stop.
+    #[tokio::test]
+    async fn undrain_retry_is_dropped_after_a_new_drain() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("heard");
+        let hook = |what: &str| {
+            let script = format!("echo {what} >> {}", log.display());
+            vec!["/bin/sh".to_owned(), "-c".to_owned(), script]
+        };
+        let hooks = Hooks {
+            after_drain: hook("left"),
+            after_undrain: hook("back"),
+            ..Hooks::default()
+        };
+        let read = move || Ok((Checks::default(), hooks.clone()));
+        let local = HookRunner::new("n1".to_owned(), Arc::new(read));
+        let long_ago = Instant::now() - UNDRAIN_RETRY_INTERVAL;
+        *locked(&local.undrain_failure) = Some((long_ago, "it failed".to_owned()));
+        local.retry_undrain_hook();
+        // On this single-threaded runtime, the retry task cannot start until this task yields, so
+        // the drain gets the lock first.
+        local.on_drained(Millis::seconds(5)).await.unwrap();
+        drop(local.hook_lock.lock().await);
+        assert_eq!(std::fs::read_to_string(&log).unwrap(), "left\n");
+        local.on_undrained().await;
+        assert_eq!(std::fs::read_to_string(&log).unwrap(), "left\nback\n");
+    }
+
+    #[tokio::test]
+    async fn only_hooks_named_by_the_plan_are_run() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("heard");
+        let named = NamedHook {
+            before: ["/bin/sh", "-c", &format!("echo $NODE > {}", log.display())]
+                .map(str::to_owned)
+                .to_vec(),
+            after: vec!["/bin/false".to_owned()],
+        };
+        let names: Vec<NodeName> = vec!["migrate".parse().unwrap()];
+        let hooks = Hooks {
+            named: [(names[0].clone(), named)].into(),
+            ..Hooks::default()
+        };
+        let read = move || Ok((Checks::default(), hooks.clone()));
+        let local = HookRunner::new("n1".to_owned(), Arc::new(read));
+        local.run_named(&[], HookPhase::Before).await.unwrap();
+        assert!(!log.exists());
+        local.require_named(&names).await.unwrap();
+        local.run_named(&names, HookPhase::Before).await.unwrap();
+        assert_eq!(std::fs::read_to_string(&log).unwrap(), "n1\n");
+        let failed = local.run_named(&names, HookPhase::After).await;
+        assert!(failed.unwrap_err().detail.contains("migrate.after failed"));
+        let missing = local
+            .require_named(&["other".parse().unwrap()])
+            .await
+            .unwrap_err();
+        assert!(
+            missing.detail.contains("[hooks.named.other]"),
+            "{missing:?}"
+        );
+    }
+}

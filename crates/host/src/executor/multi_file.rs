@@ -1,0 +1,98 @@
+//! Staging and rollback checks for multi-file releases. On a host that sets
+//! `database.release_link`, the whole archive is unpacked and installed as a directory.
+
+use std::fs;
+use std::path::PathBuf;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind};
+use aegis_updates_core::plans::origins::archive_digest;
+
+use super::Executor;
+use super::failures::{binary_failure, process_failure};
+use crate::binary::archive::release_dirs;
+use crate::binary::verify_sha256;
+use crate::files::run_blocking;
+use crate::trust::SignedRelease;
+
+/// The error for a single-binary release on a host that installs release directories.
+pub const SINGLE_BINARY_RELEASE: &str = "the host sets `database.release_link`, but this release is a single binary; roll an archive of the release directory";
+
+impl Executor {
+    /// Returns the digest of the archive to unpack, or `None` if this host installs only the
+    /// binary. An error explains why the release cannot be installed on this host.
+    pub(super) async fn archive_to_unpack(
+        &self,
+        url: &str,
+        signed: Option<&SignedRelease>,
+    ) -> Result<Option<Digest>, String> {
+        if self.paths.install.link().is_none() {
+            return Ok(None);
+        }
+        let archive = archive_digest(url).ok_or(SINGLE_BINARY_RELEASE)?;
+        if signed.is_some_and(|signed| archive_digest(&signed.url) != Some(archive)) {
+            return Err(format!(
+                "archive {archive} does not match the signed archive"
+            ));
+        }
+        if self.cwd_is_in_release().await {
+            Err(
+                "the database's working directory is inside the release directory, so an update would leave its files \
+                 behind; start it in another directory, for example with `WorkingDirectory=` in its unit"
+                    .to_owned(),
+            )
+        } else {
+            Ok(Some(archive))
+        }
+    }
+
+    /// Whether the database's working directory is inside the installed release's directory.
+    async fn cwd_is_in_release(&self) -> bool {
+        let install = self.paths.install.clone();
+        let running = self.process.find_process().await;
+        let Ok(Some(life)) = running.map_err(process_failure) else {
+            return false;
+        };
+        let is_inside = move || {
+            let cwd = fs::read_link(format!("/proc/{}/cwd", life.pid)).ok()?;
+            let release = install.swap_path().canonicalize().ok()?;
+            Some(cwd.starts_with(release))
+        };
+        run_blocking(is_inside).await.unwrap_or(false)
+    }
+
+    /// Unpacks the archive and returns the path of its binary.
+    pub(super) async fn unpack(
+        &self,
+        archive: PathBuf,
+        program: Digest,
+    ) -> Result<PathBuf, Failure> {
+        let install = self.paths.install.clone();
+        let unpacked = run_blocking(move || release_dirs::unpack(&archive, &install, &program));
+        unpacked.await.map_err(binary_failure)
+    }
+
+    /// Checks that the rollback target's release directory exists and that its binary is intact.
+    /// The multi-file counterpart of `check_backup`.
+    pub(super) async fn check_unpacked(&self, program: &Digest) -> Result<EffectOutput, Failure> {
+        let (install, digest) = (self.paths.install.clone(), *program);
+        let root = run_blocking(move || {
+            let root = release_dirs::release_root(&digest, &install)?;
+            Ok(install.program_of(&root))
+        });
+        let checked = match root.await {
+            Ok(path) => verify_sha256(&path, program).await,
+            Err(error) => Err(error),
+        };
+        match checked {
+            Ok(()) => Ok(EffectOutput::Nothing),
+            Err(error) => Err(Failure::new(
+                FailureKind::Permanent,
+                format!(
+                    "the release directory to roll back to is no longer available on this host ({error}); fetch it again \
+                     with `aegis-updates roll VERSION --allow-downgrade --url URL`"
+                ),
+            )),
+        }
+    }
+}

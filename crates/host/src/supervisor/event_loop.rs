@@ -1,0 +1,512 @@
+//! The supervisor's event loop. It handles the daemon's requests, process exits and timers, and
+//! starts or stops the database to match the desired state.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::host_machine::LaunchConfig;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::backoff::Backoff;
+use super::child::DatabaseProcess;
+use super::protocol::{
+    ConfigComparison, DesiredState, Outcome, ProcessExit, Reply, Request, Status,
+};
+use super::settings::Settings;
+use super::socket::Command;
+use super::state::SupervisorState;
+use super::state_file::StateFile;
+use super::{log, reexec, state};
+use crate::binary::DigestCache;
+use crate::files;
+use crate::files::Error;
+use crate::process::launch::Launch;
+use crate::process::{ProcessIdentity, proc};
+
+/// The log can exceed its size limit by whatever the database writes in this interval.
+const LOG_ROTATION_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long to cache the comparison with the configuration. The daemon requests the status several
+/// times a second.
+const COMPARISON_CACHE_TTL: Duration = Duration::from_secs(1);
+
+/// Reloads the supervisor's settings from the host's configuration file. Blocking.
+pub type SettingsLoader = Arc<dyn Fn() -> Result<Settings, String> + Send + Sync>;
+
+/// A binary that may be started.
+struct AllowedBinary {
+    path: PathBuf,
+    digest: Digest,
+    /// Set if this is a fallback to the last good binary. Explains why the installed one was not
+    /// used.
+    fallback_reason: Option<String>,
+}
+
+/// The state of the supervisor's event loop.
+pub struct SupervisorLoop {
+    settings: Settings,
+    load_settings: SettingsLoader,
+    /// The persistent state, from which the next supervisor resumes.
+    state: SupervisorState,
+    state_file: StateFile,
+    digests: Arc<DigestCache>,
+    database: Option<DatabaseProcess>,
+    /// The digest in the last start request. That binary may run even if the allowlist does not
+    /// include it.
+    expected: Option<Digest>,
+    backoff: Backoff,
+    start_at: Option<Instant>,
+    restarts: u64,
+    last_exit: Option<ProcessExit>,
+    problem: Option<String>,
+    /// The last log rotation error, kept so that it is logged only once.
+    log_problem: Option<String>,
+    /// The cached comparison with the configuration, and when it was made.
+    configured: Option<(Instant, ConfigComparison)>,
+    /// Stop requests that are waiting for the database to exit, with their deadlines.
+    pending_stops: Vec<(Instant, oneshot::Sender<Reply>)>,
+    /// A newer aegis-updates binary to re-execute. Setting it ends the loop.
+    reexec_path: Option<PathBuf>,
+}
+
+impl SupervisorLoop {
+    /// Resumes from the previous supervisor's state and adopts a running database. Fails if it
+    /// cannot determine whether a database is running.
+    pub async fn resume(settings: Settings, load_settings: SettingsLoader) -> Result<Self, Error> {
+        let requested = settings.clone();
+        let mut state = files::run_blocking(move || SupervisorState::load(&requested)).await?;
+        let database = state
+            .database
+            .and_then(|identity| DatabaseProcess::adopt(identity).ok());
+        let identity = database.as_ref().map(|database| database.identity);
+        state.set_database(identity);
+        // Record how an adopted process was started, so that it can be restarted the same way.
+        let found = identity.filter(|identity| state.started != Some(*identity));
+        if let Some(launch) = found.and_then(|identity| Launch::from_pid(identity.pid)) {
+            state.record_launch(None, launch, None);
+        }
+        let digests = Arc::new(DigestCache::default());
+        if let Some(installed) = state.installed {
+            digests.insert(installed);
+        }
+        let start_delay = match state.desired {
+            DesiredState::Up => Duration::ZERO,
+            DesiredState::Down => settings.back_after,
+        };
+        let start_at = database.is_none().then(|| Instant::now() + start_delay);
+        Ok(Self {
+            state_file: StateFile::open(&settings.data_dir, state.clone()),
+            settings,
+            load_settings,
+            state,
+            digests,
+            database,
+            expected: None,
+            backoff: Backoff::default(),
+            start_at,
+            restarts: 0,
+            last_exit: None,
+            problem: None,
+            log_problem: None,
+            configured: None,
+            pending_stops: Vec::new(),
+            reexec_path: None,
+        })
+    }
+
+    /// Runs the loop. Failures are logged and retried, so it ends in only two ways:
+    ///
+    /// - `shutdown` completes. The database is stopped first, but the desired state is unchanged,
+    ///   so the next supervisor starts it immediately.
+    /// - A newer aegis-updates binary is found. Its path is returned.
+    pub async fn run(
+        mut self,
+        mut inbox: mpsc::Receiver<Command>,
+        shutdown: impl Future<Output = ()>,
+    ) -> Option<PathBuf> {
+        let mut shutdown = std::pin::pin!(shutdown);
+        let mut rotation_timer = tokio::time::interval(LOG_ROTATION_INTERVAL);
+        rotation_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while self.reexec_path.is_none() {
+            let next = self.next_deadline();
+            tokio::select! {
+                () = &mut shutdown => {
+                    self.shut_down().await;
+                    break;
+                }
+                Some((request, reply)) = inbox.recv() => self.handle(request, reply).await,
+                exit = wait_for_exit(&mut self.database) => self.on_exit(exit).await,
+                () = sleep_until_deadline(next) => self.on_deadline().await,
+                _ = rotation_timer.tick() => self.rotate_log().await,
+            }
+        }
+        self.reexec_path
+    }
+
+    async fn shut_down(&mut self) {
+        if let Some(database) = &mut self.database {
+            if let Err(error) = database.terminate() {
+                tracing::error!(%error, "failed to send SIGTERM to the database");
+            }
+            let exit = database.wait().await;
+            tracing::info!(?exit, "database exited");
+            self.set_database(None).await;
+        }
+    }
+
+    async fn handle(&mut self, request: Request, reply: oneshot::Sender<Reply>) {
+        match request {
+            Request::Status => {
+                self.refresh_comparison().await;
+                self.send_reply(reply, Outcome::Done);
+            }
+            Request::Renew => {
+                let stops = |database: &DatabaseProcess| database.stopping;
+                let outcome = if self.database.as_ref().is_some_and(stops) {
+                    Outcome::StillStopping
+                } else {
+                    self.reexec_path = files::run_blocking(reexec::replaced_executable).await;
+                    Outcome::Done
+                };
+                self.send_reply(reply, outcome);
+            }
+            Request::Stop { timeout_ms } => {
+                self.set_desired(DesiredState::Down).await;
+                self.stop(timeout_ms, reply);
+            }
+            Request::Start {
+                expected,
+                with,
+                installed,
+            } => {
+                if let Some(installed) = installed {
+                    self.digests.insert(installed);
+                }
+                self.set_desired(DesiredState::Up).await;
+                self.expected = Some(expected);
+                self.backoff.reset();
+                let outcome = match &self.database {
+                    Some(database) if database.stopping => Outcome::StillStopping,
+                    Some(_) => Outcome::Done,
+                    None => self.start(Some(with)).await,
+                };
+                self.send_reply(reply, outcome);
+            }
+        }
+    }
+
+    async fn refresh_comparison(&mut self) {
+        let known = self.configured.as_ref();
+        if known.is_some_and(|(at, _)| at.elapsed() < COMPARISON_CACHE_TTL) {
+            return;
+        }
+        let load_settings = Arc::clone(&self.load_settings);
+        let identity = self.database.as_ref().map(|database| database.identity);
+        let compared = files::run_blocking(move || {
+            let settings = load_settings()?;
+            let running = identity.and_then(|identity| Launch::from_pid(identity.pid));
+            Ok::<_, String>(
+                running.and_then(|running| running.describe_difference(&settings.launch())),
+            )
+        });
+        let configured = match compared.await {
+            Ok(None) => ConfigComparison::AsItRuns,
+            Ok(Some(how)) => ConfigComparison::Otherwise { how },
+            Err(why) => ConfigComparison::Unreadable { why },
+        };
+        self.configured = Some((Instant::now(), configured));
+    }
+
+    async fn set_desired(&mut self, desired: DesiredState) {
+        self.state.desired = desired;
+        self.state_file.write(self.state.clone()).await;
+    }
+
+    async fn set_database(&mut self, identity: Option<ProcessIdentity>) {
+        self.state.set_database(identity);
+        self.state_file.write(self.state.clone()).await;
+    }
+
+    fn stop(&mut self, timeout_ms: u64, reply: oneshot::Sender<Reply>) {
+        self.problem = None;
+        let Some(database) = &mut self.database else {
+            self.start_at = Some(Instant::now() + self.settings.back_after);
+            return self.send_reply(reply, Outcome::Done);
+        };
+        self.start_at = None;
+        if let Err(error) = database.terminate() {
+            tracing::error!(%error, "failed to send SIGTERM to the database");
+        }
+        let timeout = Duration::from_millis(timeout_ms);
+        // If the deadline would overflow, use one year as "no timeout".
+        let end = Instant::now().checked_add(timeout);
+        let end = end.unwrap_or_else(|| Instant::now() + Duration::from_secs(365 * 86_400));
+        self.pending_stops.push((end, reply));
+    }
+
+    async fn on_exit(&mut self, exit: ProcessExit) {
+        tracing::info!(?exit, "database exited");
+        self.database = None;
+        self.set_database(None).await;
+        let uptime = Duration::from_millis(exit.lived_ms);
+        let requested = exit.asked;
+        self.last_exit = Some(exit);
+        for (_, reply) in std::mem::take(&mut self.pending_stops) {
+            self.send_reply(reply, Outcome::Done);
+        }
+        let now = Instant::now();
+        let delay = match self.state.desired {
+            DesiredState::Down => self.settings.back_after,
+            // The exit was requested, and a start request has arrived since. This is not a crash.
+            DesiredState::Up if requested => Duration::ZERO,
+            DesiredState::Up => self.backoff.record_failure(now, uptime),
+        };
+        self.start_at = Some(now + delay);
+    }
+
+    /// Fails the stop requests that have timed out, and starts the database if its restart is due.
+    async fn on_deadline(&mut self) {
+        let now = Instant::now();
+        let (late, waiting) = std::mem::take(&mut self.pending_stops)
+            .into_iter()
+            .partition::<Vec<_>, _>(|(end, _)| *end <= now);
+        self.pending_stops = waiting;
+        if !late.is_empty()
+            && self.settings.kill_after_stop_timeout
+            && let Some(database) = &self.database
+            && let Err(error) = database.kill()
+        {
+            tracing::error!(%error, "failed to kill the database");
+        }
+        for (_, reply) in late {
+            self.send_reply(reply, Outcome::StillStopping);
+        }
+        if self.start_at.is_some_and(|start| start <= now) && self.database.is_none() {
+            self.restarts += u64::from(self.last_exit.is_some());
+            if self.state.desired == DesiredState::Down {
+                tracing::warn!(
+                    "no start request arrived after the database was stopped; starting it automatically"
+                );
+                self.set_desired(DesiredState::Up).await;
+            }
+            self.start(None).await;
+        }
+    }
+
+    /// Starts an allowed binary, and schedules a retry on failure. `with` is `Some` if the daemon
+    /// requested the start, and `None` for an automatic one.
+    async fn start(&mut self, with: Option<LaunchConfig>) -> Outcome {
+        self.start_at = None;
+        self.rotate_log().await;
+        let outcome = match self.select_binary(with.is_some()).await {
+            Err(why) => Outcome::NotAllowed { why },
+            Ok(program) => match self.spawn_database(&program, with).await {
+                Ok(()) => {
+                    self.problem = program.fallback_reason;
+                    Outcome::Done
+                }
+                Err(why) => Outcome::StartFailed { why },
+            },
+        };
+        if let Outcome::NotAllowed { why } | Outcome::StartFailed { why } = &outcome {
+            tracing::error!(%why, "failed to start the database");
+            self.problem = Some(why.clone());
+            let now = Instant::now();
+            self.start_at = Some(now + self.backoff.record_failure(now, Duration::ZERO));
+        }
+        let identity = self.database.as_ref().map(|database| database.identity);
+        self.set_database(identity).await;
+        outcome
+    }
+
+    /// Chooses the binary to start.
+    ///
+    /// A start that the daemon requested uses exactly the expected binary. An automatic start also
+    /// accepts any binary on the allowlist. If a different one has been installed, for example by a
+    /// package upgrade, it falls back to the last good binary among the backups.
+    async fn select_binary(&self, requested: bool) -> Result<AllowedBinary, String> {
+        let (digests, settings) = (Arc::clone(&self.digests), self.settings.clone());
+        let expected = self.expected;
+        let selection = files::run_blocking(move || {
+            let allowed = state::allowed(&settings.data_dir).map_err(|error| {
+                format!(
+                    "{error}: {}; start the daemon to recreate the file",
+                    error.source
+                )
+            })?;
+            let path = settings.install_path.clone();
+            let why = match digests.of_path(&path) {
+                Err(error) => format!("{error}: {}", error.source),
+                Ok(found) => {
+                    let may_run = match (requested, &allowed) {
+                        (true, _) if expected.is_some_and(|expected| expected != found) => false,
+                        (_, None) => true,
+                        (_, Some(allowed)) => expected == Some(found) || allowed.contains(&found),
+                    };
+                    if may_run {
+                        return Ok(AllowedBinary {
+                            path,
+                            digest: found,
+                            fallback_reason: None,
+                        });
+                    }
+                    format!(
+                        "{} (SHA-256 {found}) was not installed by a plan",
+                        path.display()
+                    )
+                }
+            };
+            let backups = allowed.into_iter().flatten().filter(|_| !requested);
+            let mut backups = backups.map(|digest| (settings.backup_path(&digest), digest));
+            let good = backups.find(|(path, digest)| digests.of_path(path).ok() == Some(*digest));
+            match good {
+                Some((path, digest)) => Ok(AllowedBinary {
+                    path,
+                    digest,
+                    fallback_reason: Some(format!(
+                        "{why}; running the last good binary ({}) instead. To accept the installed binary, run \
+                         `aegis-updates node accept NODE`",
+                        digest.short()
+                    )),
+                }),
+                None => Err(format!(
+                    "{why}; install the correct binary, or accept this one with `aegis-updates node accept NODE`"
+                )),
+            }
+        });
+        selection.await
+    }
+
+    /// Chooses the launch settings. A plan's start reloads the configuration. A rollback or an
+    /// automatic restart reuses the binary's earlier settings, if they are known.
+    async fn select_launch(&mut self, digest: &Digest, with: Option<LaunchConfig>) -> Launch {
+        let before = match with {
+            Some(LaunchConfig::Configured { .. }) => None,
+            Some(LaunchConfig::Before { plan }) => self.state.launch_of(digest, plan),
+            None => self.state.launch_of(digest, None),
+        };
+        if let Some(before) = before {
+            return before.clone();
+        }
+        let load_settings = Arc::clone(&self.load_settings);
+        match files::run_blocking(move || load_settings()).await {
+            Ok(settings) => self.settings = settings,
+            Err(why) => {
+                tracing::error!(%why, "failed to reload the configuration; using the previous settings")
+            }
+        }
+        let mut launch = self.settings.launch();
+        // Never lower the open file limit below that of the previous process.
+        let before = self.state.newest_launch();
+        let before = before.and_then(|before| before.limits.open_files);
+        launch.limits.open_files = launch.limits.open_files.max(before);
+        launch
+    }
+
+    async fn spawn_database(
+        &mut self,
+        program: &AllowedBinary,
+        with: Option<LaunchConfig>,
+    ) -> Result<(), String> {
+        let launch = self.select_launch(&program.digest, with).await;
+        let database = DatabaseProcess::start(&program.path, &launch, &self.settings.log)
+            .await
+            .map_err(|error| format!("{error}: {}", error.source))?;
+        let (digests, pid) = (Arc::clone(&self.digests), database.identity.pid);
+        let running = files::run_blocking(move || {
+            proc::open_executable(pid).and_then(|file| digests.of_file(&file))
+        });
+        // If the file was replaced between the check and the start, an unverified binary is
+        // running.
+        if let Ok(running) = running.await
+            && running != program.digest
+        {
+            let _ = database.kill();
+            return Err(format!(
+                "the binary was replaced with {running} while the database was starting"
+            ));
+        }
+        let digest = program.digest;
+        match &program.fallback_reason {
+            None => tracing::info!(pid, %digest, "database started"),
+            Some(why) => tracing::error!(pid, %digest, "{why}"),
+        }
+        self.state.started = Some(database.identity);
+        let plan = match with {
+            Some(LaunchConfig::Configured { plan }) => Some(plan),
+            Some(LaunchConfig::Before { .. }) | None => None,
+        };
+        self.state.record_launch(Some(digest), launch, plan);
+        self.state.installed = self.digests.cached_at(&program.path, &digest);
+        self.database = Some(database);
+        Ok(())
+    }
+
+    async fn rotate_log(&mut self) {
+        let Settings {
+            log,
+            log_size_max,
+            logs_kept,
+            ..
+        } = self.settings.clone();
+        let rotated = files::run_blocking(move || log::rotate(&log, log_size_max, logs_kept)).await;
+        let problem = rotated
+            .err()
+            .map(|error| format!("{error}: {}", error.source));
+        if let Some(problem) = problem.as_ref().filter(|_| problem != self.log_problem) {
+            tracing::warn!(problem, "failed to rotate the database log");
+        }
+        self.log_problem = problem;
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        let stops = self.pending_stops.iter().map(|(end, _)| *end);
+        stops.chain(self.start_at).min()
+    }
+
+    fn send_reply(&self, reply: oneshot::Sender<Reply>, outcome: Outcome) {
+        // The client may have disconnected. The request has taken effect regardless.
+        let _ = reply.send(Reply {
+            outcome,
+            status: self.status(),
+        });
+    }
+
+    fn status(&self) -> Status {
+        Status {
+            supervisor_pid: std::process::id(),
+            desired: self.state.desired,
+            database: self.database.as_ref().map(|database| database.identity),
+            stopping: self
+                .database
+                .as_ref()
+                .is_some_and(|database| database.stopping),
+            restarts: self.restarts,
+            last_exit: self.last_exit.clone(),
+            crash_loop: self.backoff.is_crash_loop(Instant::now()),
+            problem: self.problem.clone(),
+            is_ours: self.state.started == self.state.database,
+            configured: self
+                .configured
+                .as_ref()
+                .map(|(_, configured)| configured.clone()),
+        }
+    }
+}
+
+async fn wait_for_exit(database: &mut Option<DatabaseProcess>) -> ProcessExit {
+    match database {
+        Some(database) => database.wait().await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn sleep_until_deadline(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}

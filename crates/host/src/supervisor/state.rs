@@ -1,0 +1,288 @@
+//! The files from which a new supervisor resumes.
+//!
+//! - `database.json` holds the database's process, the desired state and the settings that recent
+//!   binaries were started with. The supervisor writes it.
+//! - `allowed.json` is the allowlist of binaries that the supervisor may start automatically. The
+//!   daemon writes it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::PlanId;
+use serde::{Deserialize, Serialize};
+
+use super::protocol::DesiredState;
+use super::settings::Settings;
+use crate::binary::KnownDigest;
+use crate::files::{Error, at};
+use crate::json_file;
+use crate::json_file::{read, write};
+use crate::process::launch::Launch;
+use crate::process::{ProcessIdentity, proc};
+
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+/// Enough to recognize processes that the last few databases left running.
+const SESSIONS_MAX: usize = 8;
+/// Covers the running binary, the previous one, and two that failed.
+const LAUNCHES_MAX: usize = 4;
+
+/// The supervisor's persistent state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SupervisorState {
+    pub database: Option<ProcessIdentity>,
+    /// The last process that a supervisor started. If `database` differs, it was adopted.
+    pub started: Option<ProcessIdentity>,
+    pub desired: DesiredState,
+    /// The session IDs of the last few databases. A leftover process in one of them is not reported
+    /// as a foreign database.
+    pub sessions: Vec<u32>,
+    /// How recent binaries were started, oldest first.
+    launches: Vec<LaunchRecord>,
+    /// The digest of the installed file at the last start. After a reboot, it saves hashing the
+    /// file again while the database is down.
+    #[serde(default)]
+    pub installed: Option<KnownDigest>,
+    /// The kernel's boot ID when this state was written.
+    boot: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct LaunchRecord {
+    /// `None` for a database that was found running.
+    digest: Option<Digest>,
+    launch: Launch,
+    /// The last plan that restarted this binary, and the settings that it ran with before. A
+    /// rollback of that plan restores them.
+    #[serde(default)]
+    replaced: Option<(PlanId, Launch)>,
+}
+
+impl SupervisorState {
+    /// Loads the previous supervisor's state, and finds the running database even if the state does
+    /// not list it. Blocking.
+    ///
+    /// After a reboot the recorded processes and the desired state are discarded, so the database
+    /// is started. Fails if it cannot determine whether a database is running.
+    pub fn load(settings: &Settings) -> Result<Self, Error> {
+        let boot = boot_id()?;
+        let stored = match read::<Self>(&Self::path(&settings.data_dir)) {
+            Err(error) if !json_file::is_too_new(&error) => {
+                tracing::warn!(%error, source = %error.source, "ignoring the damaged supervisor state");
+                None
+            }
+            stored => stored?,
+        };
+        let mut state = match stored {
+            Some(stored) if stored.boot == boot => stored,
+            stored => Self {
+                database: None,
+                started: None,
+                desired: DesiredState::Up,
+                sessions: Vec::new(),
+                installed: stored.as_ref().and_then(|stored| stored.installed),
+                launches: stored.map(|stored| stored.launches).unwrap_or_default(),
+                boot,
+            },
+        };
+        if !state.database.is_some_and(ProcessIdentity::is_running) {
+            state.database = find_unrecorded_database(settings)
+                .map_err(at("list the processes in", Path::new("/proc")))?;
+        }
+        Ok(state)
+    }
+
+    pub fn set_database(&mut self, identity: Option<ProcessIdentity>) {
+        if let Some(identity) = identity {
+            self.sessions.retain(|session| *session != identity.pid);
+            self.sessions.push(identity.pid);
+            let surplus = self.sessions.len().saturating_sub(SESSIONS_MAX);
+            self.sessions.drain(..surplus);
+        }
+        self.database = identity;
+    }
+
+    /// Returns the settings that this binary last ran with, or else those of the adopted database.
+    /// If `plan` restarted the binary, returns the settings from before that plan.
+    pub fn launch_of(&self, digest: &Digest, plan: Option<PlanId>) -> Option<&Launch> {
+        let launched = self.find_record(digest)?;
+        let replaced = launched.replaced.as_ref();
+        let replaced = replaced.filter(|(by, _)| Some(*by) == plan);
+        Some(replaced.map_or(&launched.launch, |(_, launch)| launch))
+    }
+
+    fn find_record(&self, digest: &Digest) -> Option<&LaunchRecord> {
+        let of = |wanted: Option<&Digest>| {
+            let mut newest_first = self.launches.iter().rev();
+            newest_first.find(|launched| launched.digest.as_ref() == wanted)
+        };
+        of(Some(digest)).or_else(|| of(None))
+    }
+
+    pub fn newest_launch(&self) -> Option<&Launch> {
+        self.launches.last().map(|launched| &launched.launch)
+    }
+
+    /// Records a start. `plan` is set if a plan started the binary with the current configuration,
+    /// and is `None` after a crash or for a rollback.
+    pub fn record_launch(&mut self, digest: Option<Digest>, launch: Launch, plan: Option<PlanId>) {
+        let known = digest.and_then(|digest| self.find_record(&digest));
+        let replaced = known.and_then(|known| match (plan, &known.replaced) {
+            (None, replaced) => replaced.clone(),
+            // The same plan is retrying, so keep the settings from before its first attempt.
+            (Some(plan), Some((by, _))) if *by == plan => known.replaced.clone(),
+            (Some(plan), _) => Some((plan, known.launch.clone())),
+        });
+        self.launches.retain(|launched| launched.digest != digest);
+        self.launches.push(LaunchRecord {
+            digest,
+            launch,
+            replaced,
+        });
+        let surplus = self.launches.len().saturating_sub(LAUNCHES_MAX);
+        self.launches.drain(..surplus);
+    }
+
+    pub fn path(data_dir: &Path) -> PathBuf {
+        data_dir.join("database.json")
+    }
+
+    /// Writes the state atomically. Blocking.
+    pub fn write(&self, path: &Path) -> Result<(), Error> {
+        write(path, self)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Allowlist {
+    digests: Vec<Digest>,
+}
+
+/// Writes the allowlist: the binaries that the supervisor may start without a request from the
+/// daemon, in order of preference. Blocking.
+pub fn write_allowed(data_dir: &Path, digests: &[Digest]) -> Result<(), Error> {
+    let allowed = Allowlist {
+        digests: digests.to_vec(),
+    };
+    write(&allowed_path(data_dir), &allowed)
+}
+
+/// Reads the allowlist. Returns `None` if no daemon has written one, in which case any installed
+/// binary may run. Blocking.
+pub fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
+    let allowed: Option<Allowlist> = read(&allowed_path(data_dir))?;
+    Ok(allowed.map(|allowed| allowed.digests))
+}
+
+/// Finds a running database that the state file does not list.
+///
+/// It must run the installed binary or a backup, and either have the configured arguments or listen
+/// on the configured port. Either is enough, because the configuration may have changed since the
+/// process started.
+fn find_unrecorded_database(settings: &Settings) -> io::Result<Option<ProcessIdentity>> {
+    let installed = settings.install().executable_paths();
+    let ours = |pid: &u32| {
+        let path = proc::executable_path(*pid);
+        path.is_some_and(|path| {
+            installed.contains(&path) || path.parent() == Some(&settings.backups)
+        })
+    };
+    let running: Vec<u32> = proc::processes()?.into_iter().filter(ours).collect();
+    let same_arguments = |pid: &&u32| {
+        let words = proc::command_line(**pid);
+        words.is_some_and(|words| words.get(1..) == Some(settings.arguments.as_slice()))
+    };
+    let listens = |port| proc::listening(port).ok()?.pid;
+    let found = match running.iter().find(same_arguments) {
+        Some(pid) => Some(*pid),
+        None if running.is_empty() => None,
+        None => settings
+            .port
+            .and_then(listens)
+            .filter(|pid| running.contains(pid)),
+    };
+    Ok(found.and_then(ProcessIdentity::from_pid))
+}
+
+fn allowed_path(data_dir: &Path) -> PathBuf {
+    data_dir.join("allowed.json")
+}
+
+fn boot_id() -> Result<String, Error> {
+    let path = Path::new(BOOT_ID);
+    let text = std::fs::read_to_string(path).map_err(at("read", path))?;
+    Ok(text.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::session::ResourceLimits;
+
+    fn settings(directory: &Path) -> Settings {
+        Settings::new(directory.to_owned(), directory.join("database"), Vec::new())
+    }
+
+    #[test]
+    fn desired_state_resets_after_reboot_or_corruption() {
+        let directory = tempfile::tempdir().unwrap();
+        let (settings, path) = (
+            settings(directory.path()),
+            SupervisorState::path(directory.path()),
+        );
+        let mut state = SupervisorState::load(&settings).unwrap();
+        let new = (None, DesiredState::Up, 0);
+        let summary =
+            |state: &SupervisorState| (state.database, state.desired, state.sessions.len());
+        assert_eq!(summary(&state), new);
+        state.desired = DesiredState::Down;
+        state.set_database(ProcessIdentity::from_pid(std::process::id()));
+        state.write(&path).unwrap();
+        assert_eq!(SupervisorState::load(&settings).unwrap(), state);
+        state.boot = "an earlier boot".to_owned();
+        state.write(&path).unwrap();
+        assert_eq!(summary(&SupervisorState::load(&settings).unwrap()), new);
+        std::fs::write(&path, b"{").unwrap();
+        assert_eq!(summary(&SupervisorState::load(&settings).unwrap()), new);
+    }
+
+    /// A restart plan applies the current configuration to the same binary, so its rollback has to
+    /// restore the earlier settings.
+    #[test]
+    fn rollback_uses_the_settings_from_before_the_plan() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut state = SupervisorState::load(&settings(directory.path())).unwrap();
+        let launch = |argument: &str| Launch {
+            arguments: vec![argument.to_owned()],
+            environment: BTreeMap::new(),
+            working_dir: directory.path().to_owned(),
+            owner: None,
+            limits: ResourceLimits::default(),
+        };
+        let (digest, plan) = (Digest::of(b"release"), Some(PlanId(7)));
+        let ran = |state: &SupervisorState, plan| state.launch_of(&digest, plan).cloned();
+        state.record_launch(None, launch("found"), None);
+        state.record_launch(Some(digest), launch("new"), plan);
+        // The database crashes, the supervisor restarts it, and the plan retries.
+        state.record_launch(Some(digest), launch("new"), None);
+        state.record_launch(Some(digest), launch("new"), plan);
+        assert_eq!(ran(&state, None), Some(launch("new")));
+        assert_eq!(ran(&state, plan), Some(launch("found")));
+        state.record_launch(Some(digest), launch("newer"), Some(PlanId(8)));
+        assert_eq!(ran(&state, Some(PlanId(8))), Some(launch("new")));
+        assert_eq!(ran(&state, plan), Some(launch("newer")));
+    }
+
+    #[test]
+    fn allowlist_may_be_missing_but_not_corrupt() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(allowed(directory.path()).unwrap(), None);
+        let digest = Digest::of(b"release");
+        write_allowed(directory.path(), &[digest]).unwrap();
+        assert_eq!(allowed(directory.path()).unwrap(), Some(vec![digest]));
+        std::fs::write(allowed_path(directory.path()), b"{").unwrap();
+        assert!(allowed(directory.path()).is_err());
+    }
+}

@@ -1,0 +1,520 @@
+//! Creates and edits a release repository, for publishers that have no TUF tooling of their own.
+//!
+//! The result is a plain directory that any web server can serve. It is standard TUF, so other
+//! tools, such as `tuftool`, can take over.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs;
+use std::io::ErrorKind;
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::releases::manifest::Manifest;
+use aws_lc_rs::rand::SystemRandom;
+use jiff::Timestamp;
+use semver::Version;
+use serde_json::Value;
+use tough::editor::RepositoryEditor;
+use tough::editor::signed::SignedRole;
+use tough::key_source::KeySource;
+use tough::schema::decoded::{Decoded, Hex};
+use tough::schema::key::Key;
+use tough::schema::{KeyHolder, RoleKeys, RoleType, Root, Target};
+use tough::{ExpirationEnforcement, RepositoryLoader, TargetName};
+use url::Url;
+
+use super::keys::KeyFile;
+use super::verify::format_chain;
+
+const SPECIFICATION: &str = "1.0.0";
+
+/// A result whose error is a message for the user who ran the command.
+pub type CommandResult<T> = Result<T, String>;
+
+/// Edits a release repository in a local directory.
+///
+/// Methods that sign metadata take the signing key files (`keys`) and how long the new metadata
+/// stays valid.
+pub struct LocalRepository {
+    directory: PathBuf,
+}
+
+impl LocalRepository {
+    pub const fn new(directory: PathBuf) -> Self {
+        Self { directory }
+    }
+
+    fn metadata_dir(&self) -> PathBuf {
+        self.directory.join("metadata")
+    }
+
+    /// Returns the path of the root to pin: the `N.root.json` with the highest version.
+    pub fn root_path(&self) -> CommandResult<PathBuf> {
+        let metadata = self.metadata_dir();
+        let entries = fs::read_dir(&metadata)
+            .map_err(|error| format!("invalid repository {}: {error}", self.directory.display()))?;
+        let number = |path: &Path| {
+            let name = path.file_name()?.to_str()?;
+            name.strip_suffix(".root.json")?.parse::<u64>().ok()
+        };
+        let roots = entries.filter_map(|entry| {
+            let path = entry.ok()?.path();
+            Some((number(&path)?, path))
+        });
+        let newest = roots.max();
+        let newest = newest.ok_or_else(|| format!("no root.json in {}", metadata.display()))?;
+        Ok(newest.1)
+    }
+
+    /// Returns the metadata files that a client needs to get from any root to the newest releases,
+    /// by name.
+    pub fn newest_metadata(&self) -> CommandResult<BTreeMap<String, String>> {
+        let directory = self.metadata_dir();
+        let read_error = |error| format!("{}: {error}", directory.display());
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&directory).map_err(read_error)? {
+            let name = entry.map_err(read_error)?.file_name();
+            names.push(name.to_string_lossy().into_owned());
+        }
+        let read = |name: String| {
+            let text = fs::read_to_string(directory.join(&name)).map_err(read_error)?;
+            Ok((name, text))
+        };
+        newest(names).into_iter().map(read).collect()
+    }
+
+    /// Creates an empty repository and returns the path of its root. Each later root must be signed
+    /// by `threshold` of the `root_keys`.
+    pub async fn init(
+        &self,
+        root_keys: &[PathBuf],
+        threshold: u64,
+        keys: &[PathBuf],
+        validity: Duration,
+    ) -> CommandResult<PathBuf> {
+        if self.metadata_dir().exists() {
+            return Err(format!(
+                "{} already contains a release repository",
+                self.directory.display()
+            ));
+        }
+        let threshold = NonZeroU64::new(threshold).ok_or("the threshold must be at least 1")?;
+        let mut root = Root {
+            spec_version: SPECIFICATION.to_owned(),
+            consistent_snapshot: true,
+            version: NonZeroU64::MIN,
+            expires: expiry_after(validity)?,
+            keys: HashMap::new(),
+            roles: HashMap::new(),
+            _extra: HashMap::new(),
+        };
+        let of = [
+            (RoleType::Root, root_keys, threshold),
+            (RoleType::Snapshot, keys, NonZeroU64::MIN),
+            (RoleType::Targets, keys, NonZeroU64::MIN),
+            (RoleType::Timestamp, keys, NonZeroU64::MIN),
+        ];
+        for (role, files, threshold) in of {
+            assign_keys(&mut root, role, files, threshold).await?;
+        }
+        self.write_root(root, root_keys).await?;
+        let root = self.root_path()?;
+        let editor = RepositoryEditor::new(&root)
+            .await
+            .map_err(|error| format_chain(&error))?;
+        self.sign(editor, NonZeroU64::MIN, keys, validity).await?;
+        Ok(root)
+    }
+
+    /// Signs `root` and writes it. Fails unless `root_keys` meet its threshold.
+    async fn write_root(&self, root: Root, root_keys: &[PathBuf]) -> CommandResult<()> {
+        let mut may_sign = BTreeSet::new();
+        for file in root_keys {
+            let id = load_key_id(file).await?.0;
+            let role = root.roles.get(&RoleType::Root);
+            if role.is_some_and(|role| role.keyids.contains(&id)) {
+                may_sign.insert(id.to_vec());
+            }
+        }
+        let role = root.roles.get(&RoleType::Root);
+        let needed = role.map_or(1, |role| role.threshold.get());
+        if (may_sign.len() as u64) < needed {
+            return Err(format!(
+                "not enough root keys: {needed} required, {} given; pass the repository's root keys with `--root-key`",
+                may_sign.len()
+            ));
+        }
+        let (holder, signers) = (KeyHolder::Root(root.clone()), key_sources(root_keys));
+        let random = SystemRandom::new();
+        let signed = SignedRole::new(root, &holder, &signers, &random);
+        let signed = signed.await.map_err(|error| format_chain(&error))?;
+        let written = signed.write(self.metadata_dir(), true).await;
+        written.map_err(|error| format_chain(&error))
+    }
+
+    /// Replaces the release signing keys with `keys`. Clients learn of them by following the new
+    /// root.
+    pub async fn rotate(
+        &self,
+        root_keys: &[PathBuf],
+        keys: &[PathBuf],
+        validity: Duration,
+    ) -> CommandResult<()> {
+        let (repository, _) = self.load().await?;
+        let version = next_version(&repository);
+        let mut root = repository.root().signed.clone();
+        root.version = root.version.saturating_add(1);
+        root.expires = expiry_after(validity)?;
+        for role in [RoleType::Snapshot, RoleType::Targets, RoleType::Timestamp] {
+            assign_keys(&mut root, role, keys, NonZeroU64::MIN).await?;
+        }
+        let used: Vec<_> = root
+            .roles
+            .values()
+            .flat_map(|role| role.keyids.clone())
+            .collect();
+        root.keys.retain(|id, _| used.contains(id));
+        self.write_root(root, root_keys).await?;
+        let editor = RepositoryEditor::from_repo(self.root_path()?, repository).await;
+        let editor = editor.map_err(|error| format_chain(&error))?;
+        self.sign(editor, version, keys, validity).await
+    }
+
+    /// Copies `file` into the repository and signs it as the release that `manifest` describes.
+    pub async fn add(
+        &self,
+        file: &Path,
+        manifest: &Manifest,
+        keys: &[PathBuf],
+        validity: Duration,
+    ) -> CommandResult<()> {
+        let mut target = Target::from_path(file)
+            .await
+            .map_err(|error| format_chain(&error))?;
+        let sha256 = hex::encode(&target.hashes.sha256).parse();
+        let sha256: Digest = sha256.map_err(|_| "invalid SHA-256 digest".to_owned())?;
+        let sha256 = manifest.program.unwrap_or(sha256);
+        let name = format!(
+            "{}-{}-{}",
+            manifest.product, manifest.version, manifest.platform
+        );
+        let (repository, _) = self.load().await?;
+        let signed = ExistingRelease::all(&repository);
+        let before = signed.iter().find(|signed| signed.name == name);
+        if before.is_some_and(|before| before.program != sha256) {
+            let version = &manifest.version;
+            return Err(format!(
+                "{version} is already signed with a different binary; use a new version number"
+            ));
+        }
+        let other = |signed: &&ExistingRelease| {
+            signed.program == sha256 && signed.manifest.version != manifest.version
+        };
+        if let Some(other) = signed.iter().find(other) {
+            let version = &other.manifest.version;
+            return Err(format!("this binary is already signed as {version}"));
+        }
+        let manifest = &match before {
+            Some(before) => manifest.clone().merge_previous(&before.manifest),
+            None => manifest.clone(),
+        };
+        if manifest
+            .certificates
+            .iter()
+            .any(|of| !of.has_subject(&sha256))
+        {
+            return Err(format!(
+                "a certificate does not match {}: either its builder produced a different binary from the source, or \
+                 the certificate is for another release",
+                file.display()
+            ));
+        }
+        let custom = serde_json::to_value(manifest).map_err(|error| error.to_string())?;
+        let Value::Object(custom) = custom else {
+            return Err("the manifest must be a JSON object".to_owned());
+        };
+        target.custom = custom.into_iter().collect();
+        let digest = hex::encode(&target.hashes.sha256);
+        let path = self.directory.join(format!("targets/{digest}.{name}"));
+        let name = TargetName::new(name).map_err(|error| format_chain(&error))?;
+        let is_new = !path.exists();
+        let copied = fs::copy(file, &path);
+        copied.map_err(|error| format!("failed to copy {}: {error}", file.display()))?;
+        let added = self.edit(keys, validity, |editor| {
+            let added = editor.add_target(name, target);
+            added.map_err(|error| format_chain(&error)).map(drop)
+        });
+        let added = added.await;
+        if added.is_err() && is_new {
+            // Signing failed, so do not leave an unsigned file in the repository.
+            let _ = fs::remove_file(&path);
+        }
+        added
+    }
+
+    /// Marks a version as revoked, with a reason. Its files stay in the repository.
+    pub async fn revoke(
+        &self,
+        version: &Version,
+        why: &str,
+        keys: &[PathBuf],
+        validity: Duration,
+    ) -> CommandResult<()> {
+        self.set_manifest_field(version, "revoked", why, keys, validity)
+            .await
+    }
+
+    /// Marks `version` as superseded, so that clusters roll `by` instead.
+    pub async fn supersede(
+        &self,
+        version: &Version,
+        by: &Version,
+        keys: &[PathBuf],
+        validity: Duration,
+    ) -> CommandResult<()> {
+        let (repository, _) = self.load().await?;
+        self.targets_of(&repository, by)?;
+        if version == by {
+            return Err(format!("{version} cannot supersede itself"));
+        }
+        let by = by.to_string();
+        self.set_manifest_field(version, "superseded_by", &by, keys, validity)
+            .await
+    }
+
+    /// Returns the targets of a version, one for each platform. Fails if there are none.
+    pub(super) fn targets_of(
+        &self,
+        repository: &tough::Repository,
+        version: &Version,
+    ) -> CommandResult<Vec<(TargetName, Target)>> {
+        let has_version = |target: &Target| {
+            let custom = serde_json::to_value(&target.custom).unwrap_or_default();
+            Manifest::read(custom).is_ok_and(|manifest| manifest.version == *version)
+        };
+        let found = repository
+            .all_targets()
+            .filter(|(_, target)| has_version(target));
+        let found: Vec<_> = found
+            .map(|(name, target)| (name.clone(), target.clone()))
+            .collect();
+        if found.is_empty() {
+            Err(format!(
+                "{} has no release {version}",
+                self.directory.display()
+            ))
+        } else {
+            Ok(found)
+        }
+    }
+
+    /// Sets a manifest field on every target of a version and signs the result.
+    async fn set_manifest_field(
+        &self,
+        version: &Version,
+        field: &str,
+        what: &str,
+        keys: &[PathBuf],
+        validity: Duration,
+    ) -> CommandResult<()> {
+        let (repository, _) = self.load().await?;
+        let found = self.targets_of(&repository, version)?;
+        self.edit(keys, validity, |editor| {
+            for (name, mut target) in found {
+                let what = Value::String(what.to_owned());
+                target.custom.insert(field.to_owned(), what);
+                editor
+                    .add_target(name, target)
+                    .map_err(|error| format_chain(&error))?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Signs the current contents again with a new expiry time.
+    pub async fn renew(&self, keys: &[PathBuf], validity: Duration) -> CommandResult<()> {
+        self.edit(keys, validity, |_| Ok(())).await
+    }
+
+    async fn edit(
+        &self,
+        keys: &[PathBuf],
+        validity: Duration,
+        change: impl FnOnce(&mut RepositoryEditor) -> CommandResult<()>,
+    ) -> CommandResult<()> {
+        let (repository, root) = self.load().await?;
+        let version = next_version(&repository);
+        let editor = RepositoryEditor::from_repo(root, repository).await;
+        let mut editor = editor.map_err(|error| format_chain(&error))?;
+        change(&mut editor)?;
+        self.sign(editor, version, keys, validity).await
+    }
+
+    pub(super) async fn load(&self) -> CommandResult<(tough::Repository, PathBuf)> {
+        let root = self.root_path()?;
+        let text = fs::read(&root).map_err(|error| format!("{}: {error}", root.display()))?;
+        let at = |name: &str| {
+            let path = self.directory.join(name);
+            let path = fs::canonicalize(&path).or_else(|error| match error.kind() {
+                ErrorKind::NotFound => {
+                    fs::create_dir_all(&path).and_then(|()| fs::canonicalize(&path))
+                }
+                _ => Err(error),
+            });
+            let path = path.map_err(|error| format!("{}: {error}", self.directory.display()))?;
+            Url::from_directory_path(&path).map_err(|()| format!("invalid path {}", path.display()))
+        };
+        // Accept expired metadata, so that it can be renewed.
+        let loaded = RepositoryLoader::new(&text, at("metadata")?, at("targets")?)
+            .expiration_enforcement(ExpirationEnforcement::Unsafe)
+            .load()
+            .await;
+        Ok((loaded.map_err(|error| format_chain(&error))?, root))
+    }
+
+    async fn sign(
+        &self,
+        mut editor: RepositoryEditor,
+        version: NonZeroU64,
+        keys: &[PathBuf],
+        validity: Duration,
+    ) -> CommandResult<()> {
+        let expires = expiry_after(validity)?;
+        editor
+            .snapshot_version(version)
+            .snapshot_expires(expires)
+            .timestamp_version(version)
+            .timestamp_expires(expires);
+        let targets = editor.targets_version(version);
+        let targets = targets.map_err(|error| format_chain(&error))?;
+        let targets = targets.targets_expires(expires);
+        targets.map_err(|error| format_chain(&error)).map(drop)?;
+        let signed = editor.sign(&key_sources(keys)).await;
+        let signed = signed.map_err(|error| match error {
+            tough::error::Error::SigningKeysNotFound { .. }
+            | tough::error::Error::KeysNotFoundInRoot { .. } => {
+                "this key is not authorized to sign releases; pass the repository's current signing key with `--key`"
+                    .to_owned()
+            }
+            error => format_chain(&error),
+        })?;
+        signed
+            .write(self.metadata_dir())
+            .await
+            .map_err(|error| format_chain(&error))
+    }
+}
+
+/// Selects the newest file of each role, and every root. A client that trusts an old root needs the
+/// whole chain.
+pub(super) fn newest(files: impl IntoIterator<Item = String>) -> Vec<String> {
+    let (mut names, mut newest) = (Vec::new(), BTreeMap::new());
+    for name in files {
+        let numbered = name.split_once('.');
+        let numbered = numbered.and_then(|(number, role)| {
+            let number: u64 = number.parse().ok()?;
+            Some((role.to_owned(), number))
+        });
+        match numbered {
+            Some((role, number)) if role != "root.json" => {
+                let known = newest.entry(role).or_insert(number);
+                *known = number.max(*known);
+            }
+            _ => names.push(name),
+        }
+    }
+    let newest = newest.into_iter();
+    names.extend(newest.map(|(role, number)| format!("{number}.{role}")));
+    names
+}
+
+/// A release that the repository already contains.
+struct ExistingRelease {
+    name: String,
+    program: Digest,
+    manifest: Manifest,
+}
+
+impl ExistingRelease {
+    fn all(repository: &tough::Repository) -> Vec<Self> {
+        let targets = repository.targets().signed.targets.iter();
+        let signed = targets.filter_map(|(name, target)| {
+            let custom = serde_json::to_value(&target.custom).ok()?;
+            let manifest = Manifest::read(custom).ok()?;
+            let file = hex::encode(&target.hashes.sha256).parse().ok()?;
+            Some(Self {
+                name: name.resolved().to_owned(),
+                program: manifest.program.unwrap_or(file),
+                manifest,
+            })
+        });
+        signed.collect()
+    }
+}
+
+/// Returns the next metadata version, which is higher than the current targets, snapshot and
+/// timestamp versions.
+fn next_version(repository: &tough::Repository) -> NonZeroU64 {
+    let newest = [
+        repository.targets().signed.version,
+        repository.snapshot().signed.version,
+        repository.timestamp().signed.version,
+    ];
+    let newest = newest.into_iter().max().unwrap_or(NonZeroU64::MIN);
+    newest.saturating_add(1)
+}
+
+async fn load_key_id(file: &Path) -> CommandResult<(Decoded<Hex>, Key)> {
+    let key = KeyFile(file.to_owned()).as_sign().await;
+    let key = key.map_err(|error| error.to_string())?.tuf_key();
+    let id = key.key_id().map_err(|error| format_chain(&error))?;
+    Ok((id, key))
+}
+
+/// Assigns these keys and this signature threshold to `role`.
+async fn assign_keys(
+    root: &mut Root,
+    role: RoleType,
+    files: &[PathBuf],
+    threshold: NonZeroU64,
+) -> CommandResult<()> {
+    let mut keyids = Vec::new();
+    for file in files {
+        let (id, key) = load_key_id(file).await?;
+        root.keys.insert(id.clone(), key);
+        // A duplicate key counts only once toward the threshold.
+        if !keyids.contains(&id) {
+            keyids.push(id);
+        }
+    }
+    if (keyids.len() as u64) < threshold.get() {
+        let found = keyids.len();
+        return Err(format!(
+            "the {role} role needs {threshold} distinct keys, but has {found}"
+        ));
+    }
+    let keys = RoleKeys {
+        keyids,
+        threshold,
+        _extra: HashMap::new(),
+    };
+    root.roles.insert(role, keys);
+    Ok(())
+}
+
+fn key_sources(keys: &[PathBuf]) -> Vec<Box<dyn KeySource>> {
+    let source = |key: &PathBuf| Box::new(KeyFile(key.clone())) as Box<dyn KeySource>;
+    keys.iter().map(source).collect()
+}
+
+/// Returns the expiry time for this validity period, in whole seconds as TUF requires.
+fn expiry_after(validity: Duration) -> CommandResult<Timestamp> {
+    let end = Timestamp::now()
+        .as_second()
+        .checked_add_unsigned(validity.as_secs());
+    let end = end.and_then(|end| Timestamp::from_second(end).ok());
+    end.ok_or_else(|| "the expiry time is too far in the future".to_owned())
+}

@@ -1,0 +1,197 @@
+//! Reads and creates offline copies of a release repository, for clusters that cannot reach it. A
+//! copy is either the repository's directory or an archive of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::limits::METADATA_SIZE_MAX;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use semver::Version;
+use tempfile::NamedTempFile;
+
+use super::editor::{CommandResult, LocalRepository, newest};
+use crate::binary::archive;
+
+impl LocalRepository {
+    /// Returns the relative paths of a version's files, one for each platform.
+    async fn version_files(&self, version: &Version) -> CommandResult<Vec<PathBuf>> {
+        let (repository, _) = self.load().await?;
+        let files = self.targets_of(&repository, version)?.into_iter();
+        let files = files.map(|(name, target)| {
+            let digest = hex::encode(&target.hashes.sha256);
+            Path::new("targets").join(format!("{digest}.{}", name.resolved()))
+        });
+        Ok(files.collect())
+    }
+}
+
+/// Returns the newest metadata in an offline copy, by file name.
+pub fn metadata(copy: &Path) -> CommandResult<BTreeMap<String, String>> {
+    let shown = copy.display();
+    if copy.join("metadata").is_dir() {
+        return LocalRepository::new(copy.to_owned()).newest_metadata();
+    }
+    if copy.is_dir() {
+        return Err(format!(
+            "{shown} is not a release repository; specify the directory that contains `metadata` and `targets`"
+        ));
+    }
+    let file = File::open(copy).map_err(|error| format!("{shown}: {error}"))?;
+    let mut files = BTreeMap::new();
+    let read = archive::for_each_file(&file, |name, bytes| {
+        if let Some(name) = metadata_file_name(name) {
+            files.insert(name, text(bytes)?);
+        }
+        Ok(None::<()>)
+    });
+    read.map_err(|error| format!("{shown}: {error}"))?;
+    if files.is_empty() {
+        return Err(format!(
+            "{shown} is not a release repository; the archive must contain the `metadata` and `targets` directories"
+        ));
+    }
+    let names = newest(files.keys().cloned());
+    Ok(names
+        .into_iter()
+        .filter_map(|name| files.remove_entry(&name))
+        .collect())
+}
+
+/// Returns the digests of the release files in an offline copy. They are taken from the file names
+/// and are not verified.
+pub fn files(copy: &Path) -> CommandResult<BTreeSet<Digest>> {
+    let mut found = BTreeSet::new();
+    let mut collect_digest = |path: &Path| {
+        let name = path.file_name().and_then(OsStr::to_str);
+        found.extend(name.and_then(|name| name.split('.').next()?.parse::<Digest>().ok()));
+    };
+    let read_error = |error: &dyn Display| format!("{}: {error}", copy.display());
+    if copy.is_dir() {
+        let entries = std::fs::read_dir(copy.join("targets"))
+            .into_iter()
+            .flatten();
+        entries
+            .flatten()
+            .for_each(|entry| collect_digest(&entry.path()));
+    } else {
+        let file = File::open(copy).map_err(|error| read_error(&error))?;
+        let read = archive::for_each_file(&file, |name, _| {
+            collect_digest(name);
+            Ok(None::<()>)
+        });
+        read.map_err(|error| read_error(&error))?;
+    }
+    Ok(found)
+}
+
+/// Writes a repository's newest metadata and the files of one version to the archive `out`,
+/// atomically.
+pub async fn pack(repository: &Path, version: &Version, out: &Path) -> CommandResult<()> {
+    if out.exists() {
+        return Err(format!(
+            "{} already exists; choose another file name",
+            out.display()
+        ));
+    }
+    let editor = LocalRepository::new(repository.to_owned());
+    let targets = editor.version_files(version).await?;
+    let metadata = editor.newest_metadata()?.into_keys();
+    let metadata = metadata.map(|name| Path::new("metadata").join(name));
+    let write_error = |error: io::Error| format!("{}: {error}", out.display());
+    let out_dir = std::path::absolute(out)
+        .map_err(write_error)?
+        .with_file_name("");
+    let temp_file = NamedTempFile::new_in(out_dir).map_err(write_error)?;
+    let mut packed = tar::Builder::new(GzEncoder::new(&temp_file, Compression::fast()));
+    for name in metadata.chain(targets) {
+        let path = repository.join(&name);
+        let added = packed.append_path_with_name(&path, &name);
+        added
+            .map_err(|error| format!("failed to add {} to the archive: {error}", path.display()))?;
+    }
+    let finished = packed.into_inner().and_then(GzEncoder::finish);
+    finished
+        .and_then(|file| file.as_file().sync_all())
+        .map_err(write_error)?;
+    let persisted = temp_file.persist_noclobber(out);
+    persisted
+        .map(drop)
+        .map_err(|error| write_error(error.error))
+}
+
+/// Returns the file name if `path` is a JSON file in a `metadata` directory.
+fn metadata_file_name(path: &Path) -> Option<String> {
+    let is_in_metadata_dir = path.parent()?.file_name() == Some(OsStr::new("metadata"));
+    let name = path.file_name()?.to_str()?;
+    (is_in_metadata_dir && name.ends_with(".json")).then(|| name.to_owned())
+}
+
+/// Reads one metadata file. Fails if it alone exceeds the cluster's limit for all metadata.
+fn text(bytes: &mut dyn Read) -> io::Result<String> {
+    let mut text = String::new();
+    let most = METADATA_SIZE_MAX as u64;
+    bytes.take(most + 1).read_to_string(&mut text)?;
+    if text.len() > METADATA_SIZE_MAX {
+        Err(io::Error::other(
+            "the repository metadata exceeds the cluster's size limit",
+        ))
+    } else {
+        Ok(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn archive_and_directory_yield_the_same_metadata() {
+        let directory = tempfile::tempdir().unwrap();
+        let repository = directory.path().join("releases");
+        let files = [
+            "metadata/1.root.json",
+            "metadata/2.root.json",
+            "metadata/9.targets.json",
+            "metadata/10.targets.json",
+            "metadata/timestamp.json",
+            "targets/metadata.json",
+        ];
+        for file in files {
+            let path = repository.join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, file).unwrap();
+        }
+        let archive = directory.path().join("releases.tar.gz");
+        let mut tar = Command::new("tar");
+        tar.arg("-czf")
+            .arg(&archive)
+            .arg("-C")
+            .arg(directory.path());
+        assert!(tar.arg("releases").status().unwrap().success());
+        let packed = metadata(&archive).unwrap();
+        assert_eq!(packed, metadata(&repository).unwrap());
+        let names: Vec<&str> = packed.keys().map(String::as_str).collect();
+        let newest = [
+            "1.root.json",
+            "10.targets.json",
+            "2.root.json",
+            "timestamp.json",
+        ];
+        assert_eq!(names, newest);
+        let other = directory.path().join("other");
+        std::fs::write(&other, "text").unwrap();
+        assert!(
+            metadata(&other)
+                .unwrap_err()
+                .contains("not a release repository")
+        );
+    }
+}

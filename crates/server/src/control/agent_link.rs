@@ -1,0 +1,176 @@
+//! Implements `Link`, the host agent's interface to the cluster, on top of the local member.
+//!
+//! The agent reads its node's intent (desired state) through it, and sends reports, permit requests
+//! and health samples to the leader. This adapter makes no decisions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::base::limits::ISOLATED_AFTER;
+use aegis_updates_core::fleet::intent::Permit;
+use aegis_updates_core::fleet::observation::Observation;
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::host_machine::AppliedState;
+use aegis_updates_core::plans::spec::{DrainExpiry, Release};
+use aegis_updates_core::releases::repository::Repository;
+use aegis_updates_core::state_machine::commands::release::roll_newest;
+use aegis_updates_host::adapter::Peer;
+use aegis_updates_host::binary::fetch::peer_fetch;
+use aegis_updates_host::binary::fetch::peer_fetch::Piece;
+use aegis_updates_host::cluster_link::{ClusterLink, ProposalError};
+use futures_util::TryFutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+
+use super::member_service::MemberService;
+use super::peers::client;
+use super::peers::wire::{ChunkRequest, PermitRequest};
+use super::service::{Service, WriteError};
+
+/// Connects the agent of `node` to the member in the same daemon.
+pub struct AgentLink {
+    pub member_service: Arc<MemberService>,
+    pub node: NodeName,
+}
+
+impl ClusterLink for AgentLink {
+    fn applied(&self) -> Option<AppliedState> {
+        let state = self.member_service.replica().state();
+        let node = state.nodes.get(&self.node)?;
+        let intent = node.intent.as_ref();
+        let plan = intent.and_then(|intent| state.plans.get(&intent.plan));
+        // Run time stands still without commits, so an isolated host uses its own wall clock.
+        let has_expired = |until: DrainExpiry| {
+            if self.contact_age() < ISOLATED_AFTER.as_duration() {
+                until.run_ms <= state.run_ms()
+            } else {
+                until.wall_ms <= Service::wall_ms(&*self.member_service)
+            }
+        };
+        let until = plan.and_then(|plan| plan.until);
+        Some(AppliedState::for_node(
+            node,
+            plan,
+            until.is_some_and(has_expired),
+        ))
+    }
+
+    fn changes(&self) -> watch::Receiver<u64> {
+        self.member_service.replica().published().watch_index()
+    }
+
+    fn term(&self) -> u64 {
+        self.member_service.replica().state().head.term.number
+    }
+
+    fn peers(&self) -> Vec<Peer> {
+        let state = self.member_service.replica().state();
+        let others = state.nodes.values().filter(|node| node.name != self.node);
+        others
+            .map(|node| Peer {
+                name: node.name.to_string(),
+                address: host_and_port(&node.address).to_owned(),
+            })
+            .collect()
+    }
+
+    fn origins(&self) -> Vec<String> {
+        self.member_service.replica().origins()
+    }
+
+    fn repository(&self) -> (Option<Repository>, u64) {
+        let state = self.member_service.replica().state();
+        let repository = state.repositories.get(&()).cloned();
+        (repository, state.head.clock.wall_ms)
+    }
+
+    fn upcoming_release(&self) -> Option<Release> {
+        let state = self.member_service.replica().state();
+        roll_newest::awaited(&state).cloned()
+    }
+
+    fn choose_source_peer(&self, excluded: &[NodeName]) -> Option<NodeName> {
+        let state = self.member_service.replica().state();
+        let intent = state.nodes.get(&self.node)?.intent.as_ref();
+        let plan = intent.and_then(|intent| state.plans.get(&intent.plan));
+        let mut nodes: Vec<&NodeName> = match plan.filter(|plan| plan.status.is_active()) {
+            Some(plan) => plan.nodes.keys().collect(),
+            None => state.nodes.keys().collect(),
+        };
+        nodes.retain(|name| !excluded.contains(name));
+        peer_fetch::sender(&nodes, &self.node).cloned()
+    }
+
+    fn fetch_piece(
+        &self,
+        node_name: &NodeName,
+        sha256: Digest,
+        offset: u64,
+    ) -> BoxFuture<'_, Result<Piece, String>> {
+        let replica = self.member_service.replica();
+        let member = replica.state().nodes.get(node_name).map(|node| node.member);
+        let absent = format!("{node_name} is no longer a member of the cluster");
+        Box::pin(async move {
+            let peers = replica.member().peer_client();
+            let request = ChunkRequest { sha256, offset };
+            client::fetch_chunk(&peers, member.ok_or(absent)?, &request).await
+        })
+    }
+
+    fn contact_age(&self) -> Duration {
+        self.member_service.replica().commit_age()
+    }
+
+    fn send_report(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>> {
+        Box::pin(
+            self.member_service
+                .observe(observation)
+                .map_err(proposal_error),
+        )
+    }
+
+    fn request_permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>> {
+        let node = self.node.clone();
+        Box::pin(
+            self.member_service
+                .request_permit(PermitRequest { node, permit })
+                .map_err(proposal_error),
+        )
+    }
+
+    fn send_sample(&self, sample: Sample) -> BoxFuture<'_, ()> {
+        Box::pin(self.member_service.send_sample(self.node.clone(), sample))
+    }
+}
+
+fn proposal_error(error: WriteError) -> ProposalError {
+    match error {
+        WriteError::Refused(refusal) => ProposalError::Refused(refusal),
+        WriteError::NotWritten(cause) => ProposalError::NotWritten(cause.to_string()),
+        WriteError::OutcomeUnknown => ProposalError::OutcomeUnknown,
+    }
+}
+
+/// Extracts `host:port` from a URL such as `http://host:port/`.
+fn host_and_port(address: &str) -> &str {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    rest.split('/').next().unwrap_or(rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::host_and_port;
+
+    #[test]
+    fn host_and_port_strips_scheme_and_path() {
+        for address in [
+            "http://10.0.0.1:9090",
+            "https://10.0.0.1:9090/x",
+            "10.0.0.1:9090",
+        ] {
+            assert_eq!(host_and_port(address), "10.0.0.1:9090");
+        }
+    }
+}

@@ -1,0 +1,344 @@
+//! Implements `cluster init` and `cluster join`, which write a host's identity and certificates
+//! before its daemon first starts.
+//!
+//! Both are safe to run again after an interruption. Neither starts the daemon.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use aegis_updates_core::access::secret::{JoinTicket, Secret};
+use aegis_updates_core::base::address::host_of;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::base::version;
+use aegis_updates_core::plans::origins::Origins;
+use aegis_updates_core::state_machine::commands::{FormCluster, JoinCluster, Settings};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_host::marker;
+use aegis_updates_host::trust::Keyring;
+use aegis_updates_raft::network::{JOIN, request_join};
+use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
+use http::{Method, StatusCode};
+use hyper::body::Bytes;
+
+use super::data_directory::DataDirectory;
+use super::identity::{self, Identity, PendingJoin};
+use super::rejoin::FormerMember;
+use super::{random, rejoin};
+use crate::config::Config;
+use crate::config::check::host_is_local;
+use crate::control::peers::wire::{self, Admitted, JoinRequest, JoinResponse};
+use crate::control::service::WriteError;
+
+/// The member ID of the host that creates a cluster.
+const FOUNDER: MemberId = MemberId(1);
+/// The name of the first administrator's token.
+const ADMIN_TOKEN_NAME: &str = "admin";
+/// Allows for one write, one signature and two network hops.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The result of `cluster init`. The cluster is created in the Raft log when the daemon next
+/// starts.
+#[derive(Debug)]
+pub struct Formed {
+    pub identity: Identity,
+    /// The first administrator's token. Only its hash is stored, so it can be shown only once.
+    pub token: Secret,
+    pub ca_fingerprint: Digest,
+}
+
+/// Why `cluster init` or `cluster join` failed.
+#[derive(Debug)]
+pub enum Error {
+    Identity(identity::Error),
+    /// This host is already a member.
+    Member {
+        cluster: String,
+        node: NodeName,
+        data_dir: PathBuf,
+    },
+    /// The state from this host's earlier membership could not be removed.
+    Former(rejoin::Error),
+    Credentials(pki::Error),
+    Directories(aegis_updates_host::files::Error),
+    /// The ownership marker shows that another cluster manages this database.
+    Owned {
+        cluster: String,
+        marker: PathBuf,
+    },
+    /// `cluster.url_allow` is invalid.
+    Origins(String),
+    /// The cluster rejected the join request.
+    Refused(Refusal),
+    /// The cluster is unreachable or temporarily unavailable. It is safe to retry.
+    Unreachable(String),
+}
+
+/// Writes the credentials and identity for a new cluster with this host as its only member.
+/// Generates a CA unless one is given.
+pub fn init(config: &Config, given: Option<Authority>) -> Result<Formed, Error> {
+    let dirs = DataDirectory::of(config);
+    Origins::parse(&config.cluster.url_allow).map_err(|error| Error::Origins(error.to_string()))?;
+    dirs.create().map_err(Error::Directories)?;
+    check_not_member(config)?;
+    if let Ok(Some(owner)) = marker::owner(config.database.install().swap_path()) {
+        return Err(Error::Owned {
+            cluster: owner,
+            marker: marker::path(config.database.install().swap_path()),
+        });
+    }
+    let cluster = new_cluster_id(&config.cluster.name);
+    let now = wall_now();
+    let authority = match given {
+        Some(given) => given,
+        None => Authority::create(&cluster, now).map_err(Error::Credentials)?,
+    };
+    let request = Request::create().map_err(Error::Credentials)?;
+    let key = key_of(&request.csr_pem)?;
+    let hosts = [host_of(&config.listen.members_address())];
+    let certificate_pem = authority
+        .issue(&request.csr_pem, &cluster, FOUNDER.0, &hosts, now)
+        .map_err(Error::Credentials)?;
+    let credentials = Credentials {
+        authority_pem: authority.certificate_pem.clone(),
+        certificate_pem,
+        key_pem: request.key_pem,
+    };
+    let ca_fingerprint = fingerprint(&authority.certificate_pem)?;
+    Authority::save(&[authority], &dirs.tls).map_err(Error::Credentials)?;
+    credentials.save(&dirs.tls).map_err(Error::Credentials)?;
+    let token = Secret::from_random(random::bytes());
+    let identity = Identity {
+        cluster: cluster.clone(),
+        member: FOUNDER,
+        incarnation: 1,
+        node: config.node.name.clone(),
+        founding: Some(form_command(config, cluster, &token, key)),
+        established: false,
+        recovered: false,
+    };
+    // The identity is written last, so that its presence implies that the other files are complete.
+    identity.save(&dirs.data_dir).map_err(Error::Identity)?;
+    Ok(Formed {
+        identity,
+        token,
+        ca_fingerprint,
+    })
+}
+
+fn form_command(config: &Config, cluster: String, token: &Secret, key: Digest) -> FormCluster {
+    FormCluster {
+        cluster,
+        node: config.node.name.clone(),
+        member: FOUNDER,
+        address: config.database.told_address().to_owned(),
+        api: config.listen.api_address(config.tls.is_some()),
+        peer: config.listen.members_address(),
+        zone: config.node.zone.clone(),
+        key: Some(key),
+        watched: config.node.joins_watched,
+        settings: Settings {
+            quorum_loss_grace_ms: config.cluster.quorum_loss_grace.0,
+            url_allow: config.cluster.url_allow.clone(),
+            release_source: config.cluster.release_source.clone(),
+            voters_max: config.cluster.max_voters,
+            ..Settings::default()
+        },
+        token: Some((ADMIN_TOKEN_NAME.to_owned(), token.hash())),
+        version: None,
+    }
+}
+
+/// Asks the cluster that issued `ticket` to admit this host, and saves the identity and
+/// certificates that it returns.
+pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Error> {
+    let dirs = DataDirectory::of(config);
+    dirs.create().map_err(Error::Directories)?;
+    let former = FormerMember::find(config, ticket, &dirs)?;
+    let joining = joining(&dirs.data_dir)?;
+    let join_request = JoinRequest {
+        joiner: JoinCluster {
+            token: ticket.hash(),
+            nonce: joining.nonce,
+            node: config.node.name.clone(),
+            address: config.database.told_address().to_owned(),
+            api: config.listen.api_address(config.tls.is_some()),
+            peer: config.listen.members_address(),
+            zone: config.node.zone.clone(),
+            key: Some(key_of(&joining.csr_pem)?),
+            watched: config.node.joins_watched,
+        },
+        csr_pem: joining.csr_pem.clone(),
+        supports: Some(version::Supported::OURS),
+        owned_by: marker::owner(config.database.install().swap_path())
+            .ok()
+            .flatten(),
+    };
+    let admitted = send_join_request(config, ticket, &join_request).await;
+    let admitted = match (admitted, &former) {
+        (Err(Error::Refused(Refusal::NameTaken { .. })), Some(former)) => {
+            return Err(former.already_member_error(config));
+        }
+        (admitted, _) => admitted?,
+    };
+    if let Some(former) = former {
+        let cleared = former.clear_state(admitted.member, &dirs);
+        cleared.map_err(Error::Former)?;
+    }
+    let credentials = Credentials {
+        authority_pem: admitted.authority_pem,
+        certificate_pem: admitted.certificate_pem,
+        key_pem: joining.key_pem,
+    };
+    credentials.save(&dirs.tls).map_err(Error::Credentials)?;
+    if let Some(root) = &ticket.releases {
+        Keyring::set_expected_root(&dirs.trust, root).map_err(Error::Directories)?;
+    }
+    let identity = Identity {
+        cluster: admitted.cluster,
+        member: admitted.member,
+        incarnation: admitted.incarnation,
+        node: config.node.name.clone(),
+        founding: None,
+        established: false,
+        recovered: false,
+    };
+    identity.save(&dirs.data_dir).map_err(Error::Identity)?;
+    PendingJoin::remove(&dirs.data_dir).map_err(Error::Identity)?;
+    Ok(identity)
+}
+
+/// Returns the nonce and key of an earlier attempt, or generates new ones and saves them before
+/// they are sent.
+fn joining(data_dir: &Path) -> Result<PendingJoin, Error> {
+    if let Some(joining) = PendingJoin::load(data_dir).map_err(Error::Identity)? {
+        return Ok(joining);
+    }
+    let request = Request::create().map_err(Error::Credentials)?;
+    let joining = PendingJoin {
+        nonce: Digest::from_bytes(random::bytes()),
+        csr_pem: request.csr_pem,
+        key_pem: request.key_pem,
+    };
+    joining.save(data_dir).map_err(Error::Identity)?;
+    Ok(joining)
+}
+
+async fn send_join_request(
+    config: &Config,
+    ticket: &JoinTicket,
+    join_request: &JoinRequest,
+) -> Result<Admitted, Error> {
+    let body = wire::encode(join_request).map_err(Error::Unreachable)?;
+    let request = http::Request::builder()
+        .method(Method::POST)
+        .uri(JOIN)
+        .body(Bytes::from(body))
+        .map_err(|error| Error::Unreachable(error.to_string()))?;
+    let fingerprint = *ticket.ca_fingerprint.as_bytes();
+    let response = request_join(&ticket.peer, fingerprint, request, JOIN_TIMEOUT);
+    let response = response.await.map_err(|error| {
+        let peer = &ticket.peer;
+        Error::Unreachable(if host_is_local(peer) {
+format!(
+                "{error}. The join token points to {peer}, which is a loopback address. On the host that \
+                 created the token, set listen.members to an address that other hosts can reach, \
+                 restart the daemon and create a new token"
+            )
+} else {
+error.to_string()
+})
+    })?;
+    if response.status() != StatusCode::OK {
+        let text = String::from_utf8_lossy(response.body()).into_owned();
+        return Err(Error::Unreachable(format!(
+            "{} returned {}: {text}",
+            ticket.peer,
+            response.status()
+        )));
+    }
+    match wire::decode(response.body()).map_err(Error::Unreachable)? {
+        JoinResponse::Admitted(admitted) => Ok(admitted),
+        JoinResponse::OwnedByOther => Err(Error::Owned {
+            cluster: join_request.owned_by.clone().unwrap_or_default(),
+            marker: marker::path(config.database.install().swap_path()),
+        }),
+        JoinResponse::NotAdmitted(WriteError::Refused(refusal)) => Err(Error::Refused(refusal)),
+        JoinResponse::NotAdmitted(error) => Err(Error::Unreachable(error.to_string())),
+        JoinResponse::NoAuthority(reason) => Err(Error::Unreachable(reason)),
+    }
+}
+
+fn check_not_member(config: &Config) -> Result<(), Error> {
+    let data_dir = &config.node.data_dir;
+    match Identity::load(data_dir, &config.node.name).map_err(Error::Identity)? {
+        None => Ok(()),
+        Some(identity) => Err(Error::Member {
+            cluster: identity.cluster,
+            node: identity.node,
+            data_dir: data_dir.clone(),
+        }),
+    }
+}
+
+fn key_of(csr_pem: &str) -> Result<Digest, Error> {
+    let key = pki::public_key_hash(csr_pem).map_err(Error::Credentials)?;
+    Ok(Digest::from_bytes(key))
+}
+
+/// Returns the fingerprint of a CA certificate, as used in join tokens.
+pub fn fingerprint(authority_pem: &str) -> Result<Digest, Error> {
+    let bytes = pki::fingerprint(authority_pem).map_err(Error::Credentials)?;
+    Ok(Digest::from_bytes(bytes))
+}
+
+/// Appends a random suffix to the configured name, so that two clusters with the same name have
+/// different IDs.
+fn new_cluster_id(name: &str) -> String {
+    let suffix: String = Digest::from_bytes(random::bytes()).to_string();
+    let suffix: String = suffix.chars().take(8).collect();
+    format!("{name}-{suffix}")
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "certificates are dated by the wall clock"
+)]
+pub fn wall_now() -> SystemTime {
+    SystemTime::now()
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Identity(error) => error.fmt(f),
+            Self::Member {
+                cluster,
+                node,
+                data_dir,
+            } => write!(
+                f,
+                "this host is already a member of cluster {cluster} (data directory {}); to join again, \
+                 first run `aegis-updates cluster remove {node}` on another member",
+                data_dir.display()
+            ),
+            Self::Former(error) => error.fmt(f),
+            Self::Credentials(error) => error.fmt(f),
+            Self::Directories(error) => write!(f, "{error}: {}", error.source),
+            Self::Owned { cluster, marker } => write!(
+                f,
+                "cluster {cluster} already manages this database. If this host was reinstalled, run \
+                 `aegis-updates cluster remove NODE` and `aegis-updates cluster join-token` on another \
+                 member, then `aegis-updates cluster join --join-token-file FILE` here. If that \
+                 cluster is permanently gone, delete {}",
+                marker.display()
+            ),
+            Self::Origins(why) => write!(f, "invalid cluster.url_allow: {why}"),
+            Self::Refused(refusal) => write!(f, "the cluster rejected the join request: {refusal}"),
+            Self::Unreachable(reason) => write!(f, "{reason}; it is safe to retry"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}

@@ -1,0 +1,199 @@
+//! Binds and runs the daemon's listeners: the API on TCP and on the control socket, the health
+//! probes, and the load balancer's agent check.
+//!
+//! The request handlers are in `http` and `agent::readiness`.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use aegis_updates_host::files;
+use aegis_updates_host::files::at;
+use aegis_updates_host::readiness::{ReadinessSwitch, serve_agent_check};
+use tokio::net::{TcpListener, UnixListener};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::error::Error;
+use crate::config::Config;
+use crate::control::member_service::MemberService;
+use crate::control::service::Service;
+use crate::http::middleware::allowed_hosts::AllowedHosts;
+use crate::http::state::ApiState;
+use crate::http::transport::certificate::Certificate;
+use crate::http::transport::listen;
+use crate::http::{probes, router};
+
+/// Only the socket's owner and group can connect.
+const CONTROL_SOCKET_MODE: u32 = 0o660;
+
+/// How long to wait for a listen address to be assigned. After that the daemon exits, and its
+/// service manager restarts it.
+const BIND_TIMEOUT: Duration = Duration::from_secs(30);
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// How often the API certificate is reloaded. This is ample, because certificates are renewed weeks
+/// before they expire.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The bound sockets. They are bound before anything else starts, so that a port in use fails
+/// immediately.
+pub struct Listeners {
+    api: TcpListener,
+    tls: Option<Arc<Certificate>>,
+    names: AllowedHosts,
+    probes: TcpListener,
+    agent_check: TcpListener,
+    control: UnixListener,
+}
+
+impl Listeners {
+    pub async fn bind(config: &Config) -> Result<Self, Error> {
+        let listen = &config.listen;
+        let tls = match &config.tls {
+            None => None,
+            Some(tls) => Some(Certificate::read(&tls.certificate, &tls.key).map_err(Error::Tls)?),
+        };
+        Ok(Self {
+            api: bind(listen.api).await?,
+            tls,
+            names: names(config),
+            probes: bind(listen.probes).await?,
+            agent_check: bind(listen.agent_check).await?,
+            control: bind_control(&config.node.control_socket).map_err(Error::Files)?,
+        })
+    }
+}
+
+/// Returns the host names under which the API may be addressed.
+fn names(config: &Config) -> AllowedHosts {
+    if config.tls.is_some() {
+        return AllowedHosts::CheckedByTls;
+    }
+    let listen = &config.listen;
+    let advertised = url::Url::parse(&listen.api_address(false)).ok();
+    let advertised = advertised.and_then(|url| Some(url.host_str()?.to_owned()));
+    let own = advertised.into_iter().chain([config.node.name.to_string()]);
+    AllowedHosts::Listed(own.chain(listen.page_names.clone()).collect())
+}
+
+/// Binds `address`, retrying while it is unassigned. During boot, the daemon can start before the
+/// network is configured.
+async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
+    let end = Instant::now() + BIND_TIMEOUT;
+    let mut has_warned = false;
+    loop {
+        match TcpListener::bind(address).await {
+            Err(error)
+                if error.kind() == io::ErrorKind::AddrNotAvailable && Instant::now() < end =>
+            {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(%address, "the listen address is not assigned to this host yet; retrying");
+                }
+                sleep(BIND_RETRY_DELAY).await;
+            }
+            bound => return bound.map_err(|source| Error::Listen { address, source }),
+        }
+    }
+}
+
+/// Binds the control socket, replacing one that an earlier daemon left. The executor lock, not the
+/// socket, shows whether that daemon is still running.
+fn bind_control(path: &Path) -> Result<UnixListener, files::Error> {
+    let directory = files::parent(path);
+    fs::create_dir_all(directory).map_err(at("create the directory", directory))?;
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(at("remove", path)(error));
+        }
+        _ => {}
+    }
+    let listener = UnixListener::bind(path).map_err(at("listen on", path))?;
+    let mode = fs::Permissions::from_mode(CONTROL_SOCKET_MODE);
+    fs::set_permissions(path, mode).map_err(at("set the mode of", path))?;
+    Ok(listener)
+}
+
+/// Spawns a task for each listener. They run until `stop` is cancelled.
+pub fn serve(
+    work: &mut JoinSet<()>,
+    listeners: Listeners,
+    member_service: Arc<MemberService>,
+    switch: &ReadinessSwitch,
+    stop: &CancellationToken,
+) -> Result<(), Error> {
+    let service: Arc<dyn Service> = member_service;
+    let Listeners {
+        api,
+        tls,
+        names,
+        probes,
+        agent_check,
+        control,
+    } = listeners;
+    let shared = ApiState::new(service, names);
+    let routes = router::router(&shared);
+    let acceptor = tls.as_ref().map(Certificate::acceptor);
+    let acceptor = acceptor.transpose().map_err(Error::Tls)?;
+    work.spawn(listen::serve_tcp(
+        api,
+        acceptor,
+        routes.clone(),
+        stop.clone(),
+    ));
+    work.spawn(reload_certificate(tls.clone(), stop.clone()));
+    work.spawn(listen::serve_unix(control, routes, stop.clone()));
+    let probe_ip = probes.local_addr().map(|address| address.ip());
+    let probe_ip = probe_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+    let probe_routes = probes::router(shared, tls.clone(), probe_ip);
+    work.spawn(listen::serve_tcp(probes, None, probe_routes, stop.clone()));
+    let (check, stop) = (serve_agent_check(agent_check, switch.clone()), stop.clone());
+    work.spawn(async move {
+        tokio::select! {
+            () = check => {}
+            () = stop.cancelled() => {}
+        }
+    });
+    Ok(())
+}
+
+/// Reloads the API certificate periodically and on SIGHUP. As with other daemons, SIGHUP does not
+/// stop the process.
+async fn reload_certificate(certificate: Option<Arc<Certificate>>, stop: CancellationToken) {
+    let Ok(mut hangup) = signal(SignalKind::hangup()) else {
+        return stop.cancelled().await;
+    };
+    let mut problem = None;
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            _ = hangup.recv() => tracing::info!("reloading the API certificate"),
+            () = sleep(RELOAD_INTERVAL), if certificate.is_some() => {}
+        }
+        let Some(certificate) = certificate.clone() else {
+            continue;
+        };
+        match files::run_blocking(move || certificate.refresh()).await {
+            Ok(is_new) => {
+                problem = None;
+                if is_new {
+                    tracing::info!("loaded a new API certificate");
+                }
+            }
+            Err(why) => {
+                if problem.as_ref() != Some(&why) {
+                    tracing::error!(
+                        why,
+                        "failed to reload the API certificate; keeping the previous one"
+                    );
+                }
+                problem = Some(why);
+            }
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Lets a former member join its cluster again, after it was removed or its store was restored from
+//! an older copy.
+//!
+//! The old Raft store is deleted. The database, its supervisor and the binaries are not touched.
+
+use std::time::Duration;
+use std::{fmt, fs, io};
+
+use aegis_updates_core::access::secret::JoinTicket;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_host::files::at;
+use aegis_updates_host::ledger_file::LedgerFile;
+use aegis_updates_host::lock::ExecutorLock;
+use aegis_updates_host::{files, ledger_file, lock};
+use aegis_updates_raft::pki::Credentials;
+use aegis_updates_raft::view::Participation;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::data_directory::DataDirectory;
+use super::identity::Identity;
+use super::{bootstrap, stored_format};
+use crate::config::Config;
+use crate::migration;
+
+/// How often the rejoin instructions are logged. The log may be rotated before an operator reads
+/// it.
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The state that an earlier membership left on this host.
+pub struct FormerMember {
+    identity: Identity,
+    /// Keeps a daemon from running on this host.
+    _lock: ExecutorLock,
+}
+
+#[derive(Debug)]
+pub enum Error {
+    /// The executor lock is held by this host's daemon, or by an action that it started.
+    DaemonRunning(lock::Error),
+    Ledger(ledger_file::Error),
+    Store(files::Error),
+    Format(migration::Error),
+}
+
+impl FormerMember {
+    /// Returns `None` if this host has never been a member. Fails if it belongs to a different
+    /// cluster than the join token.
+    pub fn find(
+        config: &Config,
+        ticket: &JoinTicket,
+        dirs: &DataDirectory,
+    ) -> Result<Option<Self>, bootstrap::Error> {
+        let known = Identity::load(&dirs.data_dir, &config.node.name);
+        let Some(identity) = known.map_err(bootstrap::Error::Identity)? else {
+            return Ok(None);
+        };
+        let credentials = Credentials::load(&dirs.tls).map_err(bootstrap::Error::Credentials)?;
+        let authority = credentials.map(|own| bootstrap::fingerprint(&own.authority_pem));
+        if authority.transpose()? != Some(ticket.ca_fingerprint) {
+            return Err(member_error(&identity, config));
+        }
+        stored_format::prepare(config)
+            .map_err(|error| bootstrap::Error::Former(Error::Format(error)))?;
+        let lock = ExecutorLock::try_acquire(&dirs.executor_lock());
+        let held_lock =
+            lock.map_err(|error| bootstrap::Error::Former(Error::DaemonRunning(error)))?;
+        Ok(Some(Self {
+            identity,
+            _lock: held_lock,
+        }))
+    }
+
+    /// Returns the error for a host that the cluster has not removed yet.
+    pub fn already_member_error(&self, config: &Config) -> bootstrap::Error {
+        member_error(&self.identity, config)
+    }
+
+    /// Resets the ledger and deletes the old Raft store, after the cluster has admitted this host
+    /// as `member`. Idempotent.
+    pub fn clear_state(self, member: MemberId, dirs: &DataDirectory) -> Result<(), Error> {
+        // An earlier attempt already completed, and the store may now hold the new member's data.
+        if self.identity.member == member {
+            return Ok(());
+        }
+        let file = LedgerFile::new(&dirs.ledger, &dirs.supervisor);
+        let ledger = file.load(&self.identity.node).map_err(Error::Ledger)?;
+        let saved = file.save(&ledger.reset_for_new_member());
+        saved.map_err(Error::Store)?;
+        match fs::remove_dir_all(&dirs.raft) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(Error::Store(at("remove", &dirs.raft)(error)))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Periodically logs how to rejoin while this member's store is outdated. Meanwhile, the host agent
+/// behaves as it does without a quorum.
+pub async fn log_rejoin_instructions(
+    mut participation: watch::Receiver<Participation>,
+    node: NodeName,
+) {
+    let outdated = |now: &Participation| *now == Participation::Outdated;
+    while participation.wait_for(outdated).await.is_ok() {
+        tracing::error!(
+            "this member was restored from an older copy and no longer takes part in Raft; the other \
+             members have the missing entries. To rejoin, run `aegis-updates cluster remove {node}` \
+             and `aegis-updates cluster join-token` on another member. Then stop this daemon, run \
+             `aegis-updates cluster join --join-token-file FILE` here, and start the daemon again"
+        );
+        sleep(LOG_INTERVAL).await;
+    }
+}
+
+fn member_error(identity: &Identity, config: &Config) -> bootstrap::Error {
+    bootstrap::Error::Member {
+        cluster: identity.cluster.clone(),
+        node: identity.node.clone(),
+        data_dir: config.node.data_dir.clone(),
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::DaemonRunning(error) => write!(
+                f,
+                "stop the daemon on this host before rejoining; the database will keep running ({error})"
+            ),
+            Self::Ledger(error) => error.fmt(f),
+            Self::Format(error) => error.fmt(f),
+            Self::Store(error) => write!(f, "{error}: {}", error.source),
+        }
+    }
+}
+
+impl std::error::Error for Error {}

@@ -1,0 +1,171 @@
+//! Validates a `CreatePlan` request and converts it to a plan `Spec`. Plan creation, preview and
+//! dry runs all use it.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_api::plans::CreatePlan;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::base::text::format_names;
+use aegis_updates_core::base::version::Cluster;
+use aegis_updates_core::plans::data_policy::DataPolicy;
+use aegis_updates_core::plans::spec as plans;
+use aegis_updates_core::plans::spec::Spec;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::releases::repository::Metadata;
+use aegis_updates_core::state_machine::no_return;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+
+use super::resolve_release::release;
+use super::strategy::strategy;
+use crate::http::call::{Call, check_duration_range, duration, parse_node_names};
+use crate::http::error::Problem;
+use crate::http::error_kind::Kind;
+
+/// The longest drain. A node that is out for longer should be removed from the cluster instead.
+pub const DRAIN_MAX: Millis = Millis::seconds(7 * 24 * 3_600);
+
+/// A validated request to create a plan.
+pub struct ValidatedPlan {
+    pub spec: Spec,
+    /// The repository metadata that hosts need to verify the release. Set only if it is newer than
+    /// the copy in the cluster state.
+    pub metadata: Option<Metadata>,
+}
+
+/// Validates the request, and resolves its release, nodes and strategy.
+pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Problem> {
+    let (release, metadata) = match body.kind {
+        plans::Kind::Update => {
+            let (release, metadata) = release(call, &body).await?;
+            (Some(release), metadata)
+        }
+        plans::Kind::Restart | plans::Kind::Drain => {
+            check_no_release(&body)?;
+            (None, None)
+        }
+        plans::Kind::Rollback => {
+            let what =
+                "a rollback cannot be created with this route; use POST /plans/{id}/rollback";
+            return Err(Kind::MalformedBody.problem(what));
+        }
+    };
+    let drain = drain(&body)?;
+    let mut data = data_policy(call, &body.accept_loss, body.skip_rehearsal).await?;
+    data.rehearse_only = body.rehearse_only;
+    if body.rehearse_only && (body.skip_rehearsal || drain.is_some()) {
+        return Err(Kind::MalformedBody
+            .problem("`rehearse_only` requires an update or a restart, and cannot be combined with `skip_rehearsal`"));
+    }
+    let nodes = select_nodes(call, &body).await?;
+    let mut strategy = match body.strategy {
+        Some(given) => strategy(call, given).await?,
+        None => Strategy::default(),
+    };
+    if release.is_none() && strategy.hard_fork {
+        let what = "`hard_fork` is only valid for an update";
+        return Err(Kind::MalformedBody.problem(what));
+    }
+    strategy.hard_fork |= release.as_ref().is_some_and(|release| release.hard_fork);
+    let mut spec = Spec {
+        drain_ms: drain.map(|drain| drain.0),
+        release,
+        nodes,
+        strategy,
+        data,
+    };
+    if let Some(release) = &mut spec.release {
+        let state = call.read().await?.state;
+        release.irreversible |= no_return::is_inherited(&state, release, spec.nodes.as_ref());
+    }
+    Ok(ValidatedPlan { spec, metadata })
+}
+
+/// Builds the plan's data policy. Before cluster version 2 there are no data checks to accept or
+/// skip, so the default is returned.
+pub async fn data_policy(
+    call: &Call,
+    accept_loss: &[String],
+    skip_rehearsal: bool,
+) -> Result<DataPolicy, Problem> {
+    let policy = DataPolicy::new(accept_loss, skip_rehearsal)
+        .map_err(|why| Kind::MalformedBody.problem(why))?;
+    let applies = policy.is_default() || call.read().await?.state.head.version >= Cluster::SECOND;
+    Ok(if applies {
+        policy
+    } else {
+        DataPolicy::default()
+    })
+}
+
+/// Returns the duration of a drain, or `None` for other kinds of plan. A drain must have exactly
+/// one node, because several would have to wait for each other.
+fn drain(body: &CreatePlan) -> Result<Option<Millis>, Problem> {
+    let malformed = |what: &str| Err(Kind::MalformedBody.problem(what));
+    match (body.kind, body.ttl.as_deref()) {
+        (plans::Kind::Drain, Some(ttl)) => {
+            if body.nodes.as_ref().is_none_or(|nodes| nodes.len() != 1) {
+                return malformed("a drain requires exactly one node in `nodes`");
+            }
+            check_duration_range(duration(ttl)?, DRAIN_MAX).map(Some)
+        }
+        (plans::Kind::Drain, None) => malformed("`ttl` is required for a drain"),
+        (_, Some(_)) => malformed("`ttl` is only valid for a drain"),
+        (_, None) => Ok(None),
+    }
+}
+
+/// Rejects release fields in a restart or drain. Ignoring them would let the caller think that the
+/// release is being rolled.
+fn check_no_release(body: &CreatePlan) -> Result<(), Problem> {
+    let has_release_fields =
+        body.version.is_some() || body.binary_url.is_some() || body.sha256.is_some();
+    if has_release_fields || body.back_up_data || body.irreversible {
+        let what = "`version`, `binary_url`, `sha256`, `back_up_data` and `irreversible` are only valid for an update";
+        Err(Kind::MalformedBody.problem(what))
+    } else {
+        Ok(())
+    }
+}
+
+/// Resolves the request's `scope`, `nodes` and `labels` to node names. `None` means all nodes.
+async fn select_nodes(
+    call: &Call,
+    body: &CreatePlan,
+) -> Result<Option<BTreeSet<NodeName>>, Problem> {
+    let named = match &body.scope {
+        Some(scope) => Some(nodes_of(&call.read().await?.state, scope)?),
+        None => body.nodes.as_deref().map(parse_node_names).transpose()?,
+    };
+    if body.labels.is_empty() {
+        return Ok(named);
+    }
+    let state = call.read().await?.state;
+    let (mut labelled, is_all) = (BTreeSet::new(), named.is_none());
+    for name in named.unwrap_or_else(|| state.nodes.keys().cloned().collect()) {
+        let has = state.node(&name)?.labels();
+        if body.labels.iter().all(|label| has.contains(label)) {
+            labelled.insert(name);
+        }
+    }
+    if labelled.is_empty() {
+        let labels: Vec<String> = body.labels.iter().map(ToString::to_string).collect();
+        let among = if is_all {
+            ""
+        } else {
+            " among the selected nodes"
+        };
+        let labels = format!("{}{among}", format_names(&labels));
+        return Err(Refusal::NoneLabelled { labels }.into());
+    }
+    Ok(Some(labelled))
+}
+
+fn nodes_of(state: &State, scope: &NodeName) -> Result<BTreeSet<NodeName>, Problem> {
+    let found = state.scopes.get(scope);
+    let unknown = || Refusal::UnknownScope {
+        scope: scope.clone(),
+    };
+    Ok(found.ok_or_else(unknown)?.nodes.clone())
+}

@@ -1,0 +1,285 @@
+//! Resolves the version, URL and digest in an update request to a `Release`.
+//!
+//! The release comes from the trusted repository, from a URL, or from an earlier upload or plan.
+
+use aegis_updates_api::plans::CreatePlan;
+use aegis_updates_core::base::address::redact_url;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::limits::URL_LENGTH_MAX;
+use aegis_updates_core::plans::origins::{archive_digest, with_archive_digest};
+use aegis_updates_core::plans::spec::Release;
+use aegis_updates_core::plans::{source, version};
+use aegis_updates_core::releases::repository::{Metadata, Repository};
+use aegis_updates_core::state_machine::approvals;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::validation::check_url;
+use aegis_updates_host::binary::archive::has_archive_extension;
+use aegis_updates_host::trust::VerifiedRepository;
+use semver::Version;
+
+use super::releases;
+use crate::http::call::{Call, truncate_input};
+use crate::http::error::Problem;
+use crate::http::error_kind::Kind;
+
+/// Resolves the release that `body` asks for. Also returns the repository's metadata if it is newer
+/// than the copy in the cluster state.
+pub async fn release(
+    call: &Call,
+    body: &CreatePlan,
+) -> Result<(Release, Option<Metadata>), Problem> {
+    let missing = || Kind::MalformedBody.problem("`version` is required for an update");
+    let version = release_version(body.version.as_deref().ok_or_else(missing)?)?;
+    let explicit_digest = body.sha256.as_deref().map(sha256).transpose()?;
+    let archive = body.archive_sha256.as_deref().map(sha256).transpose()?;
+    let explicit_url = body.binary_url.as_deref().map(url).transpose()?;
+    let explicit_url = match &archive {
+        Some(archive) => explicit_url.map(|url| with_archive_digest(&url, archive)),
+        None => explicit_url,
+    };
+    let reading = call.read().await?;
+    let state = &reading.state;
+    // Check this early, so that a preview fails before the operator is asked to confirm.
+    approvals::check_creator(state, &call.principal)?;
+    let (mut release, metadata) = match state.repositories.get(&()).cloned() {
+        Some(repository) => {
+            resolve_signed(
+                call,
+                state,
+                repository,
+                version,
+                explicit_url,
+                explicit_digest,
+            )
+            .await?
+        }
+        None => {
+            let release =
+                resolve_unsigned(call, state, version, explicit_url, explicit_digest, archive);
+            (release.await?, None)
+        }
+    };
+    release.back_up_data |= body.back_up_data;
+    release.irreversible |= body.irreversible;
+    Ok((release, metadata))
+}
+
+/// Resolves a release against the trusted repository, whose signed metadata gives its URL and
+/// digest. An unsigned release is accepted only if this host allows it.
+async fn resolve_signed(
+    call: &Call,
+    state: &State,
+    repository: Repository,
+    version: Version,
+    explicit_url: Option<String>,
+    explicit_digest: Option<Digest>,
+) -> Result<(Release, Option<Metadata>), Problem> {
+    let (read, fetch_error) = match (
+        releases::read_metadata(call, repository.clone()).await,
+        &explicit_url,
+    ) {
+        (Ok(read), _) => read,
+        // The repository's metadata cannot be verified, but the request has a URL. Each host
+        // decides for itself whether to run the release.
+        (Err(_), Some(explicit_url)) => {
+            let release =
+                release_from_url(call, state, version, explicit_url.clone(), explicit_digest);
+            return Ok((release.await?, None));
+        }
+        (Err(problem), None) => return Err(problem),
+    };
+    let found = match explicit_digest {
+        // Match on the digest alone. Every host checks the version later.
+        Some(explicit_digest) => read
+            .releases
+            .iter()
+            .find(|listed| listed.sha256 == explicit_digest),
+        None => read.find(&version),
+    };
+    let is_known = read.metadata.versions == repository.metadata.versions;
+    let metadata = Some(read.metadata.clone()).filter(|_| !is_known);
+    if let Some(listed) = found {
+        // An explicit digest is unambiguous, so only check that the release is allowed to run.
+        let allowed = match explicit_digest {
+            None => read.check_can_start(listed, releases::running(state)),
+            Some(_) => listed.check_can_run(),
+        };
+        allowed?;
+        let signed_release = listed.to_release();
+        // The request may override the URL, but the signed digests still apply.
+        let url = match (explicit_url, archive_digest(&signed_release.url)) {
+            (Some(explicit_url), Some(archive)) => with_archive_digest(&explicit_url, &archive),
+            (explicit_url, _) => explicit_url.unwrap_or(signed_release.url),
+        };
+        let release = Release {
+            version,
+            url,
+            ..signed_release
+        };
+        return Ok((release, metadata));
+    }
+    let uploaded =
+        known(state, &version, explicit_digest).filter(|known| known.url.starts_with("upload:"));
+    match (explicit_url, uploaded) {
+        (Some(explicit_url), _) if read.allows_unsigned => {
+            let release = release_from_url(call, state, version, explicit_url, explicit_digest);
+            Ok((release.await?, metadata))
+        }
+        (None, Some(uploaded)) if read.allows_unsigned => Ok((uploaded.clone(), metadata)),
+        _ => Err(not_signed(
+            &read,
+            &version,
+            &repository.url,
+            fetch_error.is_none(),
+        )),
+    }
+}
+
+fn not_signed(
+    read: &VerifiedRepository,
+    version: &Version,
+    url: &str,
+    is_reached: bool,
+) -> Problem {
+    let newest = read.releases.first().map(|listed| &listed.manifest.version);
+    let newest = newest.map_or_else(String::new, |newest| {
+        format!("; the newest release is {newest}")
+    });
+    let refused = |what| Kind::ReleaseRefused.problem(what);
+    match read.find(version) {
+        Some(_) => refused(format!("the file's digest does not match signed release {version}")),
+        None if is_reached => refused(format!(
+            "the repository at {url} has no signed release {version}{newest}"
+        )),
+        None => refused(format!(
+            "the repository at {url} is unreachable, and its stored metadata has no release {version}{newest}"
+        ))
+        .help("import a newer copy of the repository with `aegis-updates release archive import COPY`"),
+    }
+}
+
+/// Resolves a release when no repository is trusted. Tries the request's URL, then earlier uploads
+/// and plans, then the cluster's `release_source`.
+async fn resolve_unsigned(
+    call: &Call,
+    state: &State,
+    version: Version,
+    explicit_url: Option<String>,
+    explicit_digest: Option<Digest>,
+    archive: Option<Digest>,
+) -> Result<Release, Problem> {
+    if let Some(explicit_url) = explicit_url {
+        return release_from_url(call, state, version, explicit_url, explicit_digest).await;
+    }
+    if let Some(release) = known(state, &version, explicit_digest) {
+        return Ok(release.clone());
+    }
+    let cluster = state.head.cluster.as_ref();
+    match cluster.and_then(|cluster| cluster.settings.release_source.as_ref()) {
+        Some(source) => {
+            let url = source::url_for(source, &version);
+            let url = archive.map_or(url.clone(), |archive| with_archive_digest(&url, &archive));
+            release_from_url(call, state, version, url, explicit_digest).await
+        }
+        None => {
+            let what = format!(
+                "no source is known for release {version}: it has not been uploaded to or rolled in this cluster"
+            );
+            Err(Kind::UnknownRelease.problem(what))
+        }
+    }
+}
+
+/// Returns the most recent release with this version among the uploads and plans.
+fn known<'a>(
+    state: &'a State,
+    version: &Version,
+    explicit_digest: Option<Digest>,
+) -> Option<&'a Release> {
+    let is_match = |release: &Release| {
+        release.has_version(version)
+            && explicit_digest.is_none_or(|explicit_digest| explicit_digest == release.sha256)
+    };
+    let uploaded = state.uploads.values().find(|one| is_match(&one.release));
+    let plans_before = uploaded.map_or(0, |one| one.plans_before);
+    let later = state.plans.values().rev();
+    let later = later.take_while(|plan| plan.id.0 > plans_before);
+    let mut rolled = later.filter_map(|plan| plan.release.as_ref());
+    let rolled = rolled.find(|release| is_match(release));
+    rolled.or(uploaded.map(|one| &one.release))
+}
+
+/// Builds an unsigned release from a URL. If the request has no digest, uses the one published next
+/// to the file.
+async fn release_from_url(
+    call: &Call,
+    state: &State,
+    version: Version,
+    url: String,
+    explicit_digest: Option<Digest>,
+) -> Result<Release, Problem> {
+    // Check the allowlist first, so that the daemon never reads from a URL that the plan could not
+    // use.
+    check_url(state, &url)?;
+    let mut sha256 = match explicit_digest {
+        Some(explicit_digest) => explicit_digest,
+        None => {
+            let published = call.api.core.published_digest(url.clone()).await;
+            published.map_err(|why| Kind::NoDigest.problem(why))?
+        }
+    };
+    let mut url = url;
+    // The digest is that of an archive, so download it to find the digest of the binary inside.
+    if has_archive_extension(&url) && archive_digest(&url).is_none_or(|archive| archive == sha256) {
+        let binary_digest = call
+            .api
+            .core
+            .binary_digest_in_archive(url.clone(), sha256)
+            .await;
+        let binary_digest = binary_digest.map_err(|why| Kind::ArtifactRefused.problem(why))?;
+        let still_fetching = || Kind::BeingFetched.problem("the archive is still being downloaded");
+        let binary_digest = binary_digest.ok_or_else(still_fetching)?;
+        if binary_digest != sha256 {
+            url = with_archive_digest(&url, &sha256);
+        }
+        sha256 = binary_digest;
+    }
+    Ok(Release::plain(version, url, sha256))
+}
+
+pub fn release_version(text: &str) -> Result<Version, Problem> {
+    version::parse_requested(text).map_err(|error| {
+        let text = truncate_input(text);
+        Kind::MalformedVersion.problem(format!("`{text}` is not a semantic version: {error}"))
+    })
+}
+
+pub fn sha256(text: &str) -> Result<Digest, Problem> {
+    Digest::pasted(text).map_err(|_| {
+        Kind::MalformedSha256.problem(format!(
+            "`{}` is not a valid SHA-256 digest",
+            truncate_input(text)
+        ))
+    })
+}
+
+pub fn url(text: &str) -> Result<String, Problem> {
+    let refused = |why: &str| {
+        let shown = redact_url(text);
+        Kind::MalformedUrl.problem(format!("`{}` {why}", truncate_input(&shown)))
+    };
+    if text.len() > URL_LENGTH_MAX {
+        return Err(refused("is too long"));
+    }
+    let parsed = url::Url::parse(text).map_err(|_| refused("is not a valid URL"))?;
+    match parsed.scheme() {
+        _ if !parsed.username().is_empty() || parsed.password().is_some() => {
+            Err(refused("must not contain a username or password"))
+        }
+        // Only the syntax is checked here. The cluster's allowlist decides on origins, and each
+        // host decides on local files.
+        "http" | "https" if parsed.has_host() => Ok(text.to_owned()),
+        "file" | "upload" => Ok(text.to_owned()),
+        _ => Err(refused("must use the http, https or file scheme")),
+    }
+}

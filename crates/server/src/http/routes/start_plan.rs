@@ -1,0 +1,175 @@
+//! Routes that create and execute a plan in one request: drain, continue, supersede and scope
+//! cutover.
+//!
+//! The plan is previewed first, so a request that would be rejected fails before anything is
+//! written.
+
+use aegis_updates_api::plan::Plan;
+use aegis_updates_api::plans::{CreatePlan, PlanWriteResponse};
+use aegis_updates_api::schema::Lifetime;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::plans::plan::{Direction, Status};
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::plans::{plan, spec};
+use aegis_updates_core::state_machine::commands::{CancelPlan, ExecutePlan};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use super::compat::{create_plan, read_back_plan};
+use super::plan_request;
+use super::plan_request::ValidatedPlan;
+use crate::http::call::{Call, node_name};
+use crate::http::error::Problem;
+use crate::http::error_kind::Kind;
+use crate::http::route::{Created, routes};
+
+/// The new plan. It stays `Pending` if it needs approvals or the plan that it supersedes has not
+/// ended yet. The client then starts it with `POST /execute`.
+type StartedPlan = Created<201, PlanWriteResponse>;
+
+routes! {
+    POST "/nodes/{node}/drain" Operator "Drain a node for host maintenance" drain;
+    POST "/plans/{id}/continue" Operator "Continue an ended update on the remaining nodes (execute the new plan if it is Pending)" continue_plan;
+    POST "/plans/{id}/supersede" Operator "Replace a plan with a roll of another release (execute the new plan if it is Pending)" supersede;
+    POST "/scopes/{scope}/cutovers" Operator "Roll a release to a scope's nodes (execute the new plan if it is Pending)" cut_over;
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Drain {
+    /// How long until the node automatically returns to rotation, such as `2h`.
+    #[schema(value_type = Lifetime)]
+    ttl: String,
+    #[schema(value_type = Option<Strategy>)]
+    strategy: Option<Value>,
+}
+
+async fn drain(call: Call, Drain { ttl, strategy }: Drain) -> Result<StartedPlan, Problem> {
+    let body = CreatePlan {
+        nodes: Some(vec![call.node()?.to_string()]),
+        ttl: Some(ttl),
+        strategy,
+        ..CreatePlan::of(spec::Kind::Drain)
+    };
+    start_plan(&call, body, None).await
+}
+
+async fn continue_plan(call: Call) -> Result<StartedPlan, Problem> {
+    let (id, state) = (call.plan()?, call.read().await?.state);
+    let plan = state.plan(id)?;
+    if !(plan.is_update() && plan.status.is_final()) {
+        let help = "only an update that has ended can be continued; to resume a paused plan, run `aegis-updates plan resume PLAN`";
+        return Err(wrong_status(plan, "continue").help(help));
+    }
+    start_plan(&call, CreatePlan::continuing(Plan::of(plan, &state)), None).await
+}
+
+async fn supersede(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem> {
+    let (id, state) = (call.plan()?, call.read().await?.state);
+    let plan = state.plan(id)?;
+    let goes_forward = match plan.status {
+        Status::Paused { of, .. } => of == Direction::Forward,
+        _ => matches!(plan.status, Status::Pending | Status::InProgress),
+    };
+    // A drain cannot be superseded, because an operator may still be working on the host.
+    let can_supersede = goes_forward && plan.kind != spec::Kind::Drain;
+    if !can_supersede && !is_repeated(&call, &state) {
+        return Err(wrong_status(plan, "be superseded"));
+    }
+    start_plan(&call, body.superseding(&Plan::of(plan, &state)), Some(id)).await
+}
+
+async fn cut_over(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem> {
+    if body.nodes.is_some() || body.scope.is_some() {
+        let what = "`nodes` and `scope` are not allowed here, because the path selects the nodes";
+        return Err(Kind::MalformedBody.problem(what));
+    }
+    let scope = Some(node_name(call.param("scope"))?);
+    start_plan(&call, CreatePlan { scope, ..body }, None).await
+}
+
+/// Creates and executes a plan, cancelling the plan that it supersedes, if any.
+///
+/// The request's idempotency key applies to the creation. A retry therefore finds the same plan and
+/// performs the remaining steps.
+async fn start_plan(
+    call: &Call,
+    body: CreatePlan,
+    superseded: Option<PlanId>,
+) -> Result<StartedPlan, Problem> {
+    let request = plan_request::validate(call, body).await?;
+    let is_new = !is_repeated(call, &call.read().await?.state);
+    if is_new {
+        check_preview(call, &request, superseded).await?;
+    }
+    let plan = create_plan(call, request).await?;
+    if call.read().await?.state.plan(plan)?.status == Status::Pending {
+        execute(call, plan, superseded).await?;
+    }
+    let body = read_back_plan(call, plan).await;
+    Ok(Created { is_new, body })
+}
+
+/// Previews the plan, and fails if it would be rejected or a node cannot fetch its release. A
+/// conflict with the superseded plan is expected and ignored.
+async fn check_preview(
+    call: &Call,
+    request: &ValidatedPlan,
+    superseded: Option<PlanId>,
+) -> Result<(), Problem> {
+    let preview = call.api.core.preview(request.spec.clone()).await?;
+    match preview.refused {
+        Some(Refusal::PlanLive { plan }) if Some(plan) == superseded => {}
+        Some(refusal) => return Err(refusal.into()),
+        None => {}
+    }
+    let mut nodes = preview.waves.iter().flatten();
+    let unfetched = nodes.find_map(|node| Some((&node.node, node.artifact_error.as_ref()?)));
+    unfetched.map_or(Ok(()), |(node, why)| {
+        Err(Kind::ArtifactRefused.problem(format!("{node} cannot fetch the release: {why}")))
+    })
+}
+
+/// Executes the new plan. If that is rejected despite the preview, for example because another
+/// operator started a plan first, cancels the new plan so that it is not left pending.
+async fn execute(call: &Call, plan: PlanId, superseded: Option<PlanId>) -> Result<(), Problem> {
+    let executed = async {
+        if let Some(plan) = superseded {
+            call.submit_unkeyed(CancelPlan { plan }).await?;
+        }
+        let execute = ExecutePlan {
+            plan,
+            // If another operator has edited the plan since its creation, it is no longer what this
+            // caller requested.
+            revision: Some(1),
+            basis: None,
+        };
+        call.submit_unkeyed(execute).await
+    };
+    let Err(problem) = executed.await else {
+        return Ok(());
+    };
+    match problem.body.code.as_str() {
+        "not_approved" | "revision_mismatch" => Ok(()),
+        "plan_live" if superseded.is_some() => Ok(()),
+        _ if problem.retry_after_s.is_some() => Err(problem),
+        _ => call
+            .submit_unkeyed(CancelPlan { plan })
+            .await
+            .and(Err(problem)),
+    }
+}
+
+/// Returns true if the cluster has already seen this request's idempotency key.
+fn is_repeated(call: &Call, state: &State) -> bool {
+    let key = call.request.as_ref().map(|request| request.key.clone());
+    key.is_some_and(|key| state.requests.contains_key(&(call.principal.clone(), key)))
+}
+
+fn wrong_status(plan: &plan::Plan, event: &str) -> Problem {
+    aegis_updates_core::state_machine::transitions::wrong_status(plan.id, &plan.status, event)
+        .into()
+}

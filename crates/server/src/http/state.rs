@@ -1,0 +1,79 @@
+//! The state and limits that all HTTP handlers share.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use aegis_updates_core::access::principal::Principal;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::error::Problem;
+use super::error_kind::Kind;
+use super::middleware::allowed_hosts::AllowedHosts;
+use super::middleware::limiter::Limiter;
+use super::response_cache::ResponseCache;
+use super::routes::session::Sessions;
+use crate::control::cache::Cache;
+use crate::control::service::Service;
+
+/// The maximum size of a JSON request body. Real requests are far smaller, and uploads are streamed
+/// instead.
+pub const BODY_MAX: usize = 1 << 20;
+/// The timeout for reading a JSON request body, so that a slow client cannot tie up a connection.
+pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of open event streams. Each holds a connection and reads the journal on every
+/// state change.
+pub const WATCHERS_MAX: usize = 256;
+/// The longest `?wait`. It is this long because a single deadline of a plan can be half an hour.
+pub const WAIT_MAX: Duration = Duration::from_secs(6 * 3_600);
+
+/// The state shared by all requests to one daemon.
+pub struct ApiState {
+    /// The interface for reading the cluster state and submitting commands.
+    pub core: Arc<dyn Service>,
+    pub cache: Cache,
+    /// One permit per open event stream.
+    pub watchers: Arc<Semaphore>,
+    pub(super) response_cache: ResponseCache,
+    pub(super) allowed_hosts: AllowedHosts,
+    pub(super) sessions: Sessions,
+    limiter: Mutex<Limiter>,
+    started: Instant,
+}
+
+impl ApiState {
+    pub fn new(core: Arc<dyn Service>, names: AllowedHosts) -> Arc<Self> {
+        Self::of(core, names, Limiter::default())
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub fn with_limiter(core: Arc<dyn Service>, limiter: Limiter) -> Arc<Self> {
+        Self::of(core, AllowedHosts::Listed(Vec::new()), limiter)
+    }
+
+    fn of(core: Arc<dyn Service>, names: AllowedHosts, limiter: Limiter) -> Arc<Self> {
+        Arc::new(Self {
+            core,
+            cache: Cache::default(),
+            watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
+            response_cache: ResponseCache::default(),
+            allowed_hosts: names,
+            sessions: Sessions::default(),
+            limiter: Mutex::new(limiter),
+            started: Instant::now(),
+        })
+    }
+
+    /// Counts one request against the caller's rate limit. Unauthenticated callers (`None`) share
+    /// one bucket.
+    pub fn check_rate_limit(&self, caller: Option<&Principal>) -> Result<(), Problem> {
+        let name = caller.map_or_else(|| "nobody".to_owned(), Principal::to_string);
+        let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        limiter.take(&name, now_ms).map_err(|wait_ms| {
+            Kind::RateLimited
+                .problem("rate limit exceeded for this caller")
+                .retry_after(wait_ms.div_ceil(1_000).max(1))
+        })
+    }
+}

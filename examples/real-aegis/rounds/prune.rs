@@ -1,0 +1,62 @@
+//! Deletes most of a round's keys after they have been read back, and keeps a sample to check at
+//! the end of the run.
+//!
+//! `aegis-server` rewrites its whole key file on every write, so it would slow down if the keys
+//! accumulated.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aegis_updates_testbed::error::Error;
+use aegis_updates_testbed::http_client::Connection;
+use aegis_updates_testbed::load::Acknowledged;
+use http_body_util::Full;
+use hyper::Request;
+use tokio::task::JoinSet;
+
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// One key in this many is kept.
+const KEPT_EVERY: usize = 50;
+
+/// Deletes all but a sample of `written`, and returns the sample.
+pub async fn keep_sample(
+    written: Vec<Acknowledged>,
+    databases: &BTreeMap<String, String>,
+) -> Result<Vec<Acknowledged>, Error> {
+    let mut nodes = JoinSet::new();
+    let mut kept = Vec::new();
+    for (name, address) in databases {
+        let of_node = written.iter().filter(|write| write.backend == *name);
+        let (stay, go): (Vec<_>, Vec<_>) = of_node
+            .cloned()
+            .enumerate()
+            .partition(|(index, _)| index % KEPT_EVERY == 0);
+        kept.extend(stay.into_iter().map(|(_, write)| write));
+        let keys = go.into_iter().map(|(_, write)| write.key).collect();
+        nodes.spawn(delete_keys(address.clone(), keys));
+    }
+    nodes
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<(), _>>()?;
+    Ok(kept)
+}
+
+async fn delete_keys(address: String, keys: Vec<String>) -> Result<(), Error> {
+    let failed = |error: &dyn std::fmt::Display| Error(format!("cannot delete a key: {error}"));
+    let link = Connection::connect(&address, TIMEOUT).await;
+    let mut link = link.map_err(|error| failed(&error))?;
+    for key in keys {
+        let request = Request::delete(format!("/api/v1/kv/keys/{key}"))
+            .header("host", &address)
+            .body(Full::default())
+            .map_err(|error| failed(&error))?;
+        let response = link.send(request, TIMEOUT).await;
+        let response = response.map_err(|error| failed(&error))?;
+        if !response.status().is_success() {
+            return Err(failed(&format!("{key}: {}", response.status())));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,520 @@
+//! Rejection cases for client requests, and the request builder that the API tests share.
+//!
+//! Each case is named for the `Refusal` that it triggers, and returns a prepared cluster and a
+//! request. `main.rs` sends the request over HTTP, by default with the administrator's token.
+
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::base::limits::{
+    METADATA_SIZE_MAX, PENDING_PLANS_MAX, REASON_LENGTH_MAX, REQUEST_KEYS_MAX,
+    REQUEST_KEYS_PER_PRINCIPAL_MAX, TOKENS_MAX,
+};
+use aegis_updates_core::fleet::observation::{Database, Notice, Report};
+use aegis_updates_core::plans::spec::Release;
+use aegis_updates_core::plans::strategy::{OnQuorumLoss, Strategy};
+use aegis_updates_core::releases::quarantine::Revocation;
+use aegis_updates_core::state_machine::commands::{
+    Change, ChangeSettings, ClearDrift, Command, CreateToken, JoinCluster, OpenMembership,
+    QuarantineRelease, RecordQuorumLoss, TrustRepository,
+};
+use aegis_updates_testbed::in_process::fixtures::{
+    PLAN, healthy_database, join_token, joiner, keyed_submission, node_name, repository, secret_of,
+    spec, submission, token,
+};
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use aegis_updates_testbed::support::http::{HttpResponse, request_with_headers};
+use semver::Version;
+use serde_json::{Value, json};
+
+pub use super::scopes::{held_by_others, no_approver_token, not_drained, unknown_scope};
+pub use crate::edits::{
+    begun_with_other_file, none_labelled, not_rotated, nothing_fetched, token_of_another,
+    too_many_labels,
+};
+pub use crate::rollback::{
+    no_backup, nothing_to_roll_back, past_no_return, rolled_again, took_back,
+};
+pub use crate::safety_checks::{
+    epoch_fenced, gate_needed, preview_outdated, way_back_needed, window_too_short,
+};
+pub use crate::state_snapshots::{
+    no_admin, no_records, not_exported, not_new, old_epoch, too_few_signatures, too_many_snapshots,
+    unknown_snapshot, writer_fenced,
+};
+
+const PREFIX: &str = "/api/v1/updates";
+
+/// An HTTP API request, authenticated with the token of `role`.
+#[derive(Debug, Clone)]
+pub struct ApiRequest {
+    pub method: &'static str,
+    pub path: String,
+    pub body: Option<Value>,
+    pub headers: Vec<(&'static str, String)>,
+    pub role: Option<Role>,
+}
+
+impl ApiRequest {
+    fn new(method: &'static str, path: &str, body: Option<Value>) -> Self {
+        Self {
+            method,
+            path: format!("{PREFIX}{path}"),
+            body,
+            headers: Vec::new(),
+            role: Some(Role::Admin),
+        }
+    }
+
+    pub fn get(path: &str) -> Self {
+        Self::new("GET", path, None)
+    }
+
+    pub fn delete(path: &str) -> Self {
+        Self::new("DELETE", path, None)
+    }
+
+    pub fn put(path: &str, body: Value) -> Self {
+        Self::new("PUT", path, Some(body))
+    }
+
+    pub fn post(path: &str, body: Value) -> Self {
+        Self::new("POST", path, Some(body))
+    }
+
+    pub fn header(mut self, name: &'static str, value: &str) -> Self {
+        self.headers.push((name, value.to_owned()));
+        self
+    }
+
+    pub async fn send(&self, address: &str) -> HttpResponse {
+        let bearer = self.role.map(|role| format!("Bearer {}", secret_of(role)));
+        let mut headers: Vec<(&str, &str)> = self
+            .headers
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()))
+            .collect();
+        if let Some(bearer) = &bearer {
+            headers.push(("authorization", bearer));
+        }
+        let sent = request_with_headers(
+            self.method,
+            address,
+            &self.path,
+            self.body.as_ref(),
+            &headers,
+        );
+        sent.await.unwrap()
+    }
+}
+
+/// Builds a valid request to create a plan, with the given fields overridden.
+pub fn plan_request(overrides: Value) -> ApiRequest {
+    let mut body = json!({
+        "version": "1.1.0",
+        "binary_url": "https://ok.example/aegis-1.1.0",
+        "sha256": "ab".repeat(32),
+    });
+    if let (Some(body), Value::Object(overrides)) = (body.as_object_mut(), overrides) {
+        body.extend(overrides);
+    }
+    ApiRequest::post("/plan", body)
+}
+
+/// Builds a request for an action, such as `pause`, on plan `p-1`.
+pub fn plan_action(action: &str) -> ApiRequest {
+    ApiRequest::post(&format!("/plans/p-1/{action}"), json!({}))
+}
+
+fn execute(revision: Option<u64>) -> ApiRequest {
+    ApiRequest::post(
+        "/execute",
+        json!({ "plan_id": "p-1", "revision": revision }),
+    )
+}
+
+fn release_slot() -> ApiRequest {
+    let request = ApiRequest::post("/nodes/node-2/release-slot", json!({}));
+    request.header("x-reason", "its host is gone")
+}
+
+fn promote() -> ApiRequest {
+    ApiRequest::post("/cluster/members/node-2/promote", json!({}))
+}
+
+pub type Case = (Rig, ApiRequest);
+
+pub async fn unknown_plan() -> Case {
+    (Rig::with_nodes(1).await, plan_action("pause"))
+}
+
+pub async fn unknown_node() -> Case {
+    (
+        Rig::with_nodes(3).await,
+        plan_request(json!({ "nodes": ["node-9"] })),
+    )
+}
+
+pub async fn empty_nodes() -> Case {
+    (
+        Rig::with_nodes(3).await,
+        plan_request(json!({ "nodes": [] })),
+    )
+}
+
+pub async fn not_in_plan() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    rig.create_plan(spec(Some(&[2]), Strategy::default())).await;
+    rig.execute_plan().await;
+    (rig, plan_action("nodes/node-3/skip"))
+}
+
+pub async fn url_not_allowed() -> Case {
+    let url = "https://ok.example.evil.com/aegis-1.1.0";
+    (
+        Rig::with_nodes(3).await,
+        plan_request(json!({ "binary_url": url })),
+    )
+}
+
+pub async fn downgrade() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    let newer = Database {
+        version: Some("2.0.0".to_owned()),
+        ..healthy_database()
+    };
+    rig.commit_report(3, newer, Report::Noticed(Notice::Changed))
+        .await;
+    (rig, plan_request(json!({})))
+}
+
+pub async fn too_far() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    let mut plan_spec = spec(None, Strategy::default());
+    plan_spec.release.as_mut().unwrap().upgrades_from = Some(Version::new(1, 0, 0));
+    rig.create_plan(plan_spec).await;
+    let older = Database {
+        version: Some("0.9.0".to_owned()),
+        ..healthy_database()
+    };
+    rig.commit_report(3, older, Report::Noticed(Notice::Changed))
+        .await;
+    (
+        rig,
+        ApiRequest::post("/execute", json!({ "plan_id": "p-1" })),
+    )
+}
+
+/// Creates an approver token and makes plans require one approval.
+pub async fn require_approvals(rig: &Rig) {
+    let approver = CreateToken {
+        id: "anna".to_owned(),
+        hash: Digest::of(b"anna"),
+        grants: Permission::Role(Role::Approver),
+        ttl_ms: 3_600_000,
+        key: Some(vec![1].into()),
+    };
+    rig.must_apply(ME, Command::CreateToken(approver)).await;
+    let settings = ChangeSettings {
+        approvals: Some(1),
+        ..ChangeSettings::default()
+    };
+    rig.must_apply(ME, Command::ChangeSettings(settings)).await;
+}
+
+pub async fn not_approved() -> Case {
+    let rig = Rig::pending().await;
+    require_approvals(&rig).await;
+    (
+        rig,
+        ApiRequest::post("/execute", json!({ "plan_id": "p-1" })),
+    )
+}
+
+pub async fn too_few_approvers() -> Case {
+    let body = json!({ "approvals": 1 });
+    (
+        Rig::with_nodes(1).await,
+        ApiRequest::post("/cluster/settings", body),
+    )
+}
+
+pub async fn not_an_approver() -> Case {
+    let body = json!({ "revision": 1, "signature": "AAAA" });
+    let approve = ApiRequest {
+        role: Some(Role::Approver),
+        ..ApiRequest::post("/plans/p-1/approvals", body)
+    };
+    (Rig::pending().await, approve)
+}
+
+pub async fn node_busy() -> Case {
+    let rig = Rig::running().await;
+    rig.send_health_samples();
+    (rig, ApiRequest::delete("/cluster/members/node-2"))
+}
+
+pub async fn quorum_unsafe() -> Case {
+    let strategy = json!({ "max_unavailable": 3, "min_available": 3 });
+    (
+        Rig::with_nodes(3).await,
+        plan_request(json!({ "strategy": strategy })),
+    )
+}
+
+pub async fn no_second_node() -> Case {
+    (Rig::with_nodes(1).await, plan_request(json!({})))
+}
+
+pub async fn not_armed() -> Case {
+    let rig = Rig::with_nodes(2).await;
+    let secret = Digest::of(b"adopted");
+    rig.must_apply(ME, join_token("join-3", secret)).await;
+    let adopted = JoinCluster {
+        watched: true,
+        ..joiner(3, secret)
+    };
+    rig.must_apply(ME, Command::JoinCluster(adopted)).await;
+    (rig, plan_request(json!({})))
+}
+
+pub async fn drift() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    let drifted = Database {
+        installed: Some(Digest::of(b"another")),
+        ..healthy_database()
+    };
+    rig.commit_report(2, drifted, Report::Noticed(Notice::Changed))
+        .await;
+    (rig, plan_request(json!({})))
+}
+
+pub async fn plan_live() -> Case {
+    let rig = Rig::running().await;
+    rig.create_plan(spec(None, Strategy::default())).await;
+    (
+        rig,
+        ApiRequest::post("/execute", json!({ "plan_id": "p-2" })),
+    )
+}
+
+pub async fn wrong_status() -> Case {
+    (Rig::pending().await, plan_action("rollback"))
+}
+
+pub async fn wrong_node_status() -> Case {
+    (Rig::running().await, plan_action("nodes/node-2/retry"))
+}
+
+pub async fn not_ready() -> Case {
+    let rig = Rig::pending().await;
+    open_membership_change(&rig).await;
+    (rig, execute(None))
+}
+
+/// Opens a membership change that is never closed.
+async fn open_membership_change(rig: &Rig) {
+    let change = Change::Add {
+        member: MemberId(9),
+    };
+    rig.must_apply(ME, Command::OpenMembership(OpenMembership { change }))
+        .await;
+}
+
+pub async fn revision_mismatch() -> Case {
+    (Rig::pending().await, execute(Some(7)))
+}
+
+pub async fn too_many_pending() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    for _ in 0..PENDING_PLANS_MAX {
+        rig.create_plan(spec(None, Strategy::default())).await;
+    }
+    (rig, plan_request(json!({})))
+}
+
+pub async fn direction_needed() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    let strategy = Strategy {
+        on_quorum_loss: OnQuorumLoss::Pause,
+        ..Strategy::default()
+    };
+    rig.create_plan(spec(None, strategy)).await;
+    rig.execute_plan().await;
+    let lost = vec![node_name(2), node_name(3)];
+    rig.must_apply(
+        ME,
+        Command::RecordQuorumLoss(RecordQuorumLoss { plan: PLAN, lost }),
+    )
+    .await;
+    (rig, plan_action("resume"))
+}
+
+pub async fn host_heard() -> Case {
+    let rig = Rig::granted().await;
+    rig.send_health_samples();
+    (rig, release_slot())
+}
+
+pub async fn begin_open() -> Case {
+    (Rig::permitted().await, release_slot())
+}
+
+pub async fn no_slot() -> Case {
+    (Rig::with_nodes(3).await, release_slot())
+}
+
+pub async fn key_reused() -> Case {
+    let rig = Rig::with_nodes(1).await;
+    let request =
+        |role| ApiRequest::post("/tokens", json!({ "role": role })).header("idempotency-key", "k");
+    let first = request("viewer").send(&rig.api).await;
+    assert_eq!(first.status, 201, "{}", first.text());
+    (rig, request("operator"))
+}
+
+pub async fn request_table_full() -> Case {
+    let rig = Rig::with_nodes(1).await;
+    let clear = || Command::ClearDrift(ClearDrift { node: node_name(1) });
+    // Each principal may hold only a share of the keys, so filling the table takes several.
+    let principal = |number: usize| MemberId((number / REQUEST_KEYS_PER_PRINCIPAL_MAX) as u64 + 1);
+    let keys = (0..REQUEST_KEYS_MAX)
+        .map(|number| keyed_submission(principal(number), clear(), &format!("k-{number}")));
+    rig.must_apply_all(keys).await;
+    let request =
+        ApiRequest::post("/nodes/node-1/clear", json!({})).header("idempotency-key", "one-more");
+    (rig, request)
+}
+
+pub async fn token_exists() -> Case {
+    let body = json!({ "id": "viewer-1", "role": "viewer" });
+    (Rig::with_nodes(1).await, ApiRequest::post("/tokens", body))
+}
+
+pub async fn unknown_token() -> Case {
+    (
+        Rig::with_nodes(1).await,
+        ApiRequest::delete("/tokens/nobody"),
+    )
+}
+
+pub async fn too_many_tokens() -> Case {
+    let rig = Rig::with_nodes(1).await;
+    let existing = rig.state().tokens.len();
+    let tokens = (existing..TOKENS_MAX).map(|number| {
+        let name = format!("token-{number}");
+        submission(ME, token(&name, &name, Permission::Role(Role::Viewer)))
+    });
+    rig.must_apply_all(tokens).await;
+    (
+        rig,
+        ApiRequest::post("/tokens", json!({ "role": "viewer" })),
+    )
+}
+
+pub async fn reason_too_long() -> Case {
+    let reason = "x".repeat(REASON_LENGTH_MAX + 1);
+    let request = plan_action("pause").header("x-reason", &reason);
+    (Rig::running().await, request)
+}
+
+pub async fn membership_changing() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    open_membership_change(&rig).await;
+    (rig, promote())
+}
+
+pub async fn slot_held() -> Case {
+    let request = ApiRequest::post("/cluster/members/node-3/promote", json!({}));
+    (Rig::granted().await, request)
+}
+
+pub async fn would_lose_quorum() -> Case {
+    (
+        Rig::with_nodes(1).await,
+        ApiRequest::delete("/cluster/members/node-1"),
+    )
+}
+
+pub async fn voters_full() -> Case {
+    (Rig::with_voters_max(2, 1).await, promote())
+}
+
+fn finalize(version: u32) -> ApiRequest {
+    ApiRequest::post("/cluster/finalize", json!({ "version": version }))
+}
+
+/// The cluster version cannot be lowered.
+pub async fn cluster_version() -> Case {
+    (Rig::with_nodes(1).await, finalize(0))
+}
+
+pub async fn version_unsupported() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    rig.send_health_samples();
+    (rig, finalize(2))
+}
+
+pub async fn ca_not_replaced() -> Case {
+    let own = json!({ "certificate": "none", "key": "none" });
+    (
+        Rig::with_nodes(1).await,
+        ApiRequest::post("/cluster/ca", json!({ "ca": own })),
+    )
+}
+
+pub async fn no_repository() -> Case {
+    (
+        Rig::with_nodes(1).await,
+        ApiRequest::put("/policies/activation/cluster", json!({ "window": null })),
+    )
+}
+
+pub async fn metadata_too_large() -> Case {
+    let root = "x".repeat(METADATA_SIZE_MAX + 1);
+    let body = json!({ "url": repository().url, "root": root });
+    (Rig::with_nodes(1).await, ApiRequest::post("/roots", body))
+}
+
+/// A cluster in which the test release is revoked or, if `revoked` is false, quarantined.
+async fn with_blocked_release(revoked: bool) -> Rig {
+    let rig = Rig::with_nodes(3).await;
+    let Release {
+        version, sha256, ..
+    } = spec(None, Strategy::default()).release.unwrap();
+    let version = version.to_string();
+    if revoked {
+        let reason = "it loses writes".to_owned();
+        let mut repository = repository();
+        let revocation = Revocation { version, reason };
+        repository.metadata.revoked.insert(sha256, revocation);
+        let trust = Command::TrustRepository(TrustRepository { repository });
+        rig.must_apply(ME, trust).await;
+    } else {
+        let quarantine = QuarantineRelease { sha256, version };
+        rig.must_apply(ME, Command::QuarantineRelease(quarantine))
+            .await;
+    }
+    rig
+}
+
+pub async fn quarantined() -> Case {
+    let sha256 = Digest::of(b"new").to_string();
+    (
+        with_blocked_release(false).await,
+        plan_request(json!({ "sha256": sha256 })),
+    )
+}
+
+pub async fn revoked() -> Case {
+    let path = "/quarantine/1.1.0";
+    let lift = ApiRequest::delete(path).header("x-reason", "please");
+    (with_blocked_release(true).await, lift)
+}
+
+pub async fn not_quarantined() -> Case {
+    let rig = Rig::pending().await;
+    let lift = ApiRequest::delete("/quarantine/1.1.0").header("x-reason", "please");
+    (rig, lift)
+}

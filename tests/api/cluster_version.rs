@@ -1,0 +1,81 @@
+//! Tests the cluster version: joining with a build that does not support it, and finalizing at the
+//! current version.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::version::{Cluster, Supported};
+use aegis_updates_core::state_machine::refusal::{Refusal, UnsupportedMember};
+use aegis_updates_raft::network::{JOIN, request_join};
+use aegis_updates_raft::pki::{Request, fingerprint};
+use aegis_updates_server::control::peers::wire;
+use aegis_updates_server::control::peers::wire::{JoinRequest, JoinResponse};
+use aegis_updates_server::control::service::WriteError;
+use aegis_updates_testbed::in_process::fixtures::{join_token, joiner, node_name};
+use aegis_updates_testbed::in_process::rig::{ME, Rig, TIMEOUT};
+use http::Request as Message;
+use hyper::body::Bytes;
+use serde_json::json;
+
+use crate::client_rejections::ApiRequest;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn join_with_unsupported_version_does_not_consume_token() {
+    let rig = Rig::with_nodes(1).await;
+    let secret = Digest::of(b"join");
+    rig.must_apply(ME, join_token("join", secret)).await;
+    let before = rig.fingerprint();
+    let newer = Supported {
+        oldest: Cluster(2),
+        newest: Cluster(3),
+    };
+    let refusal = Refusal::VersionUnsupported {
+        version: Cluster(1),
+        members: vec![UnsupportedMember {
+            node: node_name(2),
+            supports: Some(newer),
+        }],
+    };
+    let refused = join(&rig, secret, newer).await;
+    assert!(
+        matches!(&refused, JoinResponse::NotAdmitted(WriteError::Refused(why)) if *why == refusal),
+        "{refused:?}"
+    );
+    assert_eq!(rig.fingerprint(), before);
+    let admitted = join(&rig, secret, Supported::FIRST).await;
+    assert!(
+        matches!(admitted, JoinResponse::Admitted(_)),
+        "{admitted:?}"
+    );
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finalize_at_current_version_is_a_no_op() {
+    let rig = Rig::with_nodes(3).await;
+    let before = rig.fingerprint();
+    rig.send_health_samples();
+    for body in [json!({}), json!({ "version": 1 })] {
+        let payload = ApiRequest::post("/cluster/finalize", body);
+        let response = payload.send(&rig.api).await;
+        let reply = response.json();
+        assert_eq!(response.status, 200, "{reply}");
+        let actual = (&reply["changed"], &reply["version"]);
+        assert_eq!(actual, (&json!(false), &json!(1)), "{reply}");
+    }
+    assert_eq!(rig.fingerprint(), before);
+    rig.shutdown().await;
+}
+
+async fn join(rig: &Rig, token: Digest, supports: Supported) -> JoinResponse {
+    let payload = JoinRequest {
+        owned_by: None,
+        joiner: joiner(2, token),
+        csr_pem: Request::create().unwrap().csr_pem,
+        supports: Some(supports),
+    };
+    let request = Message::post(JOIN)
+        .body(Bytes::from(wire::encode(&payload).unwrap()))
+        .unwrap();
+    let ca = fingerprint(&rig.authority.certificate_pem).unwrap();
+    let response = request_join(&rig.peer, ca, request, TIMEOUT).await.unwrap();
+    wire::decode(response.body()).unwrap()
+}

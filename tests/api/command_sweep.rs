@@ -1,0 +1,390 @@
+//! Applies many variants of every command to cluster states at many stages.
+//!
+//! Whichever code path rejects a command, the state must be unchanged, and the rejection must not
+//! be `Refusal::Internal`, which signals a broken invariant.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
+use aegis_updates_core::fleet::ca_rotation;
+use aegis_updates_core::fleet::ca_rotation::Phase;
+use aegis_updates_core::fleet::intent::{Evidence, Permit, PermitKind};
+use aegis_updates_core::fleet::observation::{
+    Database, IntentResult, Notice, Observation, Rejoin, Report,
+};
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::state_machine::apply::apply;
+use aegis_updates_core::state_machine::commands::{
+    AcceptPermit, AdvanceCaRotation, ArmNode, CancelPlan, Change, Command, FailNode, Grant,
+    HandleUnreachable, OpenMembership, OpenTerm, PausePlan, Purpose, RecordBackup,
+    RecordHandoffFailure, RecordNotified, RecordQuorumLoss, RecordUnreachable, RecoverCluster,
+    RevertNode, RollBackPlan, RollBackRevoked, RollNewest, Tick, UpdateAddresses,
+};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::{ClusterMeta, State};
+use aegis_updates_core::state_machine::submission::Position;
+use aegis_updates_testbed::in_process::fixtures::{
+    PLAN, healthy_database, node_name, old_binary, submission,
+};
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+
+use crate::sample_commands::{
+    membership_commands, operator_commands, release_commands, shared_state_commands,
+};
+
+const MEMBERS: [MemberId; 3] = [ME, MemberId(2), MemberId(9)];
+pub const PLANS: [PlanId; 2] = [PLAN, PlanId(9)];
+
+pub fn nodes() -> Vec<NodeName> {
+    [1, 2, 3, 9].map(node_name).to_vec()
+}
+
+/// Returns the node's latest generation, the previous one and the next one.
+fn generations(state: &State, node: &NodeName) -> Vec<Generation> {
+    let newest = state.nodes.get(node).map(|node| node.generation);
+    let newest = newest.unwrap_or(Generation {
+        incarnation: 1,
+        number: 1,
+    });
+    let before = Generation {
+        number: newest.number.saturating_sub(1),
+        ..newest
+    };
+    vec![before, newest, newest.next()]
+}
+
+fn reports() -> Vec<Report> {
+    let answers = [
+        IntentResult::Staged,
+        IntentResult::AlreadyThere,
+        IntentResult::Updated {
+            rejoin: Rejoin::Peers,
+        },
+        IntentResult::RolledBack {
+            rejoin: Rejoin::Own,
+        },
+        IntentResult::Returned {
+            reason: "no permit".to_owned(),
+        },
+        IntentResult::Recovered,
+        IntentResult::Reverted,
+        IntentResult::Failed {
+            step: Step::Verifying,
+            class: Class::HealthGateFailed,
+            detail: "sick".to_owned(),
+        },
+    ];
+    let answered = answers.into_iter().flat_map(|answer| {
+        [false, true].map(|acted| Report::Answered {
+            answer: answer.clone(),
+            acted,
+        })
+    });
+    let detail = || "somebody".to_owned();
+    let others = [
+        Report::Preflight {
+            rollback_target: old_binary(),
+        },
+        Report::Entered(Step::Staging),
+        Report::Entered(Step::Draining),
+        Report::Entered(Step::Soaking),
+        Report::Noticed(Notice::Changed),
+        Report::Noticed(Notice::ExternalChange { detail: detail() }),
+        Report::Noticed(Notice::ActedIsolated { detail: detail() }),
+    ];
+    answered.chain(others).collect()
+}
+
+fn host_commands(state: &State) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for node in nodes() {
+        let sequence = state.nodes.get(&node).map_or(0, |node| node.sequence);
+        for generation in generations(state, &node) {
+            for kind in [PermitKind::Drain, PermitKind::Restart] {
+                for attempt in [1, 2] {
+                    let permit = Permit {
+                        generation,
+                        kind,
+                        attempt,
+                    };
+                    let node = node.clone();
+                    commands.push(Command::AcceptPermit(AcceptPermit { node, permit }));
+                }
+            }
+            commands.push(Command::ArmNode(ArmNode { node: node.clone() }));
+            commands.push(Command::RecoverCluster(RecoverCluster {
+                node: node.clone(),
+                incarnation: 1,
+            }));
+            commands.push(Command::UpdateAddresses(UpdateAddresses {
+                node: node.clone(),
+                address: format!("http://{node}:7"),
+                api: String::new(),
+                peer: format!("{node}:8"),
+            }));
+            for report in reports() {
+                for sequence in [sequence, sequence + 1] {
+                    for database in [healthy_database(), Database::default()] {
+                        commands.push(Command::Observe(Observation {
+                            node: node.clone(),
+                            generation,
+                            sequence,
+                            database,
+                            report: report.clone(),
+                        }));
+                    }
+                }
+            }
+        }
+    }
+    commands
+}
+
+fn leader_commands(state: &State) -> Vec<Command> {
+    let mut commands = vec![
+        Command::OpenTerm(OpenTerm { idle_ms: None }),
+        Command::OpenTerm(OpenTerm {
+            idle_ms: Some(60_000),
+        }),
+        Command::Tick(Tick { previous_ms: 1 }),
+        Command::Tick(Tick {
+            previous_ms: 60_000,
+        }),
+    ];
+    let sha256 = Digest::of(b"new");
+    commands.push(Command::RollNewest(RollNewest { sha256 }));
+    commands.extend(PLANS.map(|plan| Command::RollBackRevoked(RollBackRevoked { plan })));
+    let place = (1, 0);
+    commands.push(Command::RecordNotified(RecordNotified { place }));
+    let (authority, phase) = (sha256, Phase::Trust);
+    commands.push(Command::AdvanceCaRotation(AdvanceCaRotation {
+        step: ca_rotation::Step { authority, phase },
+        ready: BTreeSet::new(),
+    }));
+    for target in [None, Some(MemberId(2))] {
+        let reason = "it lags".to_owned();
+        commands.push(Command::RecordHandoffFailure(RecordHandoffFailure {
+            target,
+            reason,
+        }));
+    }
+    for plan in PLANS {
+        let lost = vec![node_name(2)];
+        commands.push(Command::RecordQuorumLoss(RecordQuorumLoss { plan, lost }));
+        let revision = state.plans.get(&plan).map_or(1, |plan| plan.revision);
+        for node in nodes() {
+            let (snapshot, made) = ("s-1".parse().unwrap(), Ok("backup-1".to_owned()));
+            commands.push(Command::RecordBackup(RecordBackup {
+                snapshot,
+                node: node.clone(),
+                made,
+            }));
+            commands.extend([false, true].map(|is_heard| {
+                let node = node.clone();
+                Command::RecordUnreachable(RecordUnreachable {
+                    plan,
+                    node,
+                    is_heard,
+                })
+            }));
+            for after in generations(state, &node) {
+                commands.push(Command::FailNode(FailNode {
+                    plan,
+                    node: node.clone(),
+                    after,
+                    class: Class::Unreachable,
+                    detail: "silent".to_owned(),
+                    seen_run_ms: None,
+                }));
+                commands.push(Command::HandleUnreachable(HandleUnreachable {
+                    plan,
+                    node: node.clone(),
+                    after,
+                }));
+                commands.extend(grants(plan, revision, &node, after));
+            }
+        }
+    }
+    for node in nodes() {
+        for after in generations(state, &node) {
+            let node = node.clone();
+            commands.push(Command::RevertNode(RevertNode { node, after }));
+        }
+    }
+    commands
+}
+
+fn grants(plan: PlanId, revision: u64, node: &NodeName, after: Generation) -> Vec<Command> {
+    let purposes = [
+        Purpose::Update,
+        Purpose::Rollback { marked: false },
+        Purpose::Rollback { marked: true },
+    ];
+    let seen = |healthy| {
+        let seen = |number| Evidence {
+            node: node_name(number),
+            healthy,
+            age_ms: 1,
+        };
+        [1, 2, 3].map(seen).to_vec()
+    };
+    let mut commands = Vec::new();
+    for purpose in purposes {
+        for evidence in [Vec::new(), seen(true), seen(false)] {
+            for revision in [revision, revision + 1] {
+                commands.push(Command::Grant(Grant {
+                    plan,
+                    revision,
+                    node: node.clone(),
+                    after,
+                    purpose,
+                    evidence: evidence.clone(),
+                    others: None,
+                }));
+            }
+        }
+    }
+    commands
+}
+
+/// Returns a labelled cluster state for each stage of a plan.
+async fn stages() -> Vec<(&'static str, State)> {
+    let mut stages = Vec::new();
+    for (stage, rig) in [
+        ("unformed", Rig::unformed().await),
+        ("formed", Rig::with_nodes(3).await),
+        ("pending", Rig::pending().await),
+        ("running", Rig::running().await),
+        ("staged", Rig::staged().await),
+        ("taken", Rig::granted().await),
+        ("permitted", Rig::permitted().await),
+    ] {
+        stages.push((stage, (*rig.state()).clone()));
+        rig.shutdown().await;
+    }
+    // Derive more stages by applying one further command wherever it is accepted.
+    let [trust, quarantine, ..] = &release_commands()[..] else {
+        unreachable!("the list starts with the trust and quarantine commands");
+    };
+    let more = [
+        ("trusting", trust.clone()),
+        ("condemned", quarantine.clone()),
+        ("paused", Command::PausePlan(PausePlan { plan: PLAN })),
+        (
+            "turned",
+            Command::RollBackPlan(RollBackPlan {
+                plan: PLAN,
+                nodes: None,
+                data: Default::default(),
+            }),
+        ),
+        ("cancelled", Command::CancelPlan(CancelPlan { plan: PLAN })),
+        (
+            "changing",
+            Command::OpenMembership(OpenMembership {
+                change: Change::Add {
+                    member: MemberId(9),
+                },
+            }),
+        ),
+    ];
+    for (stage, state) in stages.clone() {
+        for (added, command) in &more {
+            let mut state = state.clone();
+            if try_apply(&mut state, ME, command).is_ok() {
+                let both = format!("{stage}, {added}");
+                stages.push((both.leak(), state));
+            }
+        }
+    }
+    stages
+}
+
+fn try_apply(state: &mut State, member: MemberId, command: &Command) -> Result<(), Refusal> {
+    let position = Position {
+        index: state.head.applied + 1,
+        term: state.head.term.number,
+        leader: ME,
+    };
+    let outcome = apply(state, position, &submission(member, command.clone()));
+    outcome.result.map(|_| ())
+}
+
+/// Compares two states, ignoring what even a rejected command advances: the clock, the applied
+/// index and the term. Idempotency keys are compared, because these commands carry none.
+fn is_unchanged(one: &State, other: &State) -> bool {
+    let State {
+        head,
+        nodes,
+        plans,
+        tokens,
+        requests,
+        repositories,
+        quarantine,
+        snapshots,
+        scopes,
+        floors,
+        uploads,
+    } = one;
+    let head = ClusterMeta {
+        clock: other.head.clock,
+        term: other.head.term.clone(),
+        applied: other.head.applied,
+        ..head.clone()
+    };
+    head == other.head
+        && *nodes == other.nodes
+        && *plans == other.plans
+        && *tokens == other.tokens
+        && *requests == other.requests
+        && *repositories == other.repositories
+        && *quarantine == other.quarantine
+        && *snapshots == other.snapshots
+        && *scopes == other.scopes
+        && *floors == other.floors
+        && *uploads == other.uploads
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rejected_commands_leave_state_unchanged() {
+    let (mut tried, mut refused) = (BTreeSet::new(), BTreeSet::new());
+    // Keep one example per command and message, which is enough to diagnose a failure.
+    let mut failures = BTreeMap::new();
+    for (stage, state) in stages().await {
+        let commands = [
+            operator_commands(),
+            membership_commands(),
+            release_commands(),
+            shared_state_commands(),
+            host_commands(&state),
+            leader_commands(&state),
+        ];
+        let mut scratch = state.clone();
+        for command in commands.iter().flatten() {
+            tried.insert(Command::name(command));
+            for member in MEMBERS {
+                let Err(refusal) = try_apply(&mut scratch, member, command) else {
+                    scratch = state.clone();
+                    continue;
+                };
+                let what = format!("{stage}: member {member}: {command:?}: {refusal:?}");
+                let impossible = matches!(refusal, Refusal::Internal { .. });
+                if impossible || !is_unchanged(&scratch, &state) {
+                    failures
+                        .entry((Command::name(command), refusal.to_string()))
+                        .or_insert(what);
+                    scratch = state.clone();
+                }
+                refused.insert(refusal.code());
+            }
+        }
+    }
+    let failures: Vec<_> = failures.into_values().collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert_eq!(tried, Command::NAMES.iter().copied().collect());
+    // Check that the sweep reaches a broad range of rejections. The table in `main.rs` covers each
+    // one at least once.
+    assert!(refused.len() >= 30, "{refused:?}");
+}

@@ -1,0 +1,78 @@
+//! Tests that a failed write has no side effects, both when pending plans have expired and when the
+//! member is unavailable.
+
+use aegis_updates_core::base::limits::{PENDING_EXPIRY, PENDING_PLANS_MAX};
+use aegis_updates_core::plans::plan::{Plan, Status};
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::commands::{ClearDrift, Command, ExecutePlan};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::submission::Submission;
+use aegis_updates_server::control::service::Unavailable;
+use aegis_updates_server::http::error::unavailable_code;
+use aegis_updates_testbed::in_process::fixtures::{PLAN, node_name, spec, submission};
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use serde_json::json;
+
+use crate::client_rejections::ApiRequest;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_accepted_commands_cancel_expired_plans() {
+    let rig = Rig::with_nodes(3).await;
+    for _ in 0..PENDING_PLANS_MAX {
+        rig.create_plan(spec(None, Strategy::default())).await;
+    }
+    let later = Submission {
+        wall_ms: rig.state().head.clock.wall_ms + PENDING_EXPIRY.0 + 1_000,
+        ..submission(ME, Command::ClearDrift(ClearDrift { node: node_name(1) }))
+    };
+    rig.append(&later).await.unwrap();
+    let before = rig.fingerprint();
+    let execute = Command::ExecutePlan(ExecutePlan {
+        plan: PLAN,
+        revision: None,
+        basis: None,
+    });
+    let refused = rig.try_apply(ME, execute).await;
+    assert!(
+        matches!(refused, Err(Refusal::WrongStatus { .. })),
+        "{refused:?}"
+    );
+    let empty_spec = spec(Some(&[]), Strategy::default());
+    let refused = rig.try_apply(ME, Command::CreatePlan(empty_spec)).await;
+    assert_eq!(refused, Err(Refusal::EmptyNodes));
+    assert_eq!(rig.fingerprint(), before);
+    rig.create_plan(spec(None, Strategy::default())).await;
+    let cancelled = |plan: &&Plan| plan.status == Status::Cancelled;
+    let state = rig.state();
+    assert_eq!(
+        state.plans.values().filter(cancelled).count(),
+        PENDING_PLANS_MAX
+    );
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unavailable_member_returns_503_and_writes_nothing() {
+    let rig = Rig::with_nodes(1).await.restart().await;
+    let before = rig.fingerprint();
+    let request = ApiRequest::post("/tokens", json!({ "role": "viewer" }));
+    // The member is the leader, but must not accept writes before its term is open.
+    let response = request.send(&rig.api).await;
+    assert_unavailable(&response, Unavailable::NoLeader);
+    rig.member().shutdown().await;
+    let response = request.send(&rig.api).await;
+    assert_unavailable(&response, Unavailable::ShuttingDown);
+    assert_eq!(rig.fingerprint(), before);
+    rig.shutdown().await;
+}
+
+fn assert_unavailable(
+    response: &aegis_updates_testbed::support::http::HttpResponse,
+    why: Unavailable,
+) {
+    let body = response.json();
+    assert_eq!(response.status, 503, "{body}");
+    assert_eq!(body["code"], json!(unavailable_code(why)));
+    assert_eq!(body["error"], json!(why.to_string()));
+    assert!(body["remedy"].as_str().is_some_and(|text| !text.is_empty()));
+}

@@ -1,0 +1,204 @@
+//! Tests the web page's static files, its sign-in, and what a browser may do with the session
+//! cookie.
+
+use std::time::Duration;
+
+use aegis_updates_api::PREFIX;
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_server::http::middleware::allowed_hosts::AllowedHosts;
+use aegis_updates_server::http::router::router;
+use aegis_updates_server::http::state::ApiState;
+use aegis_updates_testbed::in_process::service::secret_of;
+use axum::body::Body;
+use axum::http::{Request, Response, StatusCode, header};
+use http_body_util::BodyExt as _;
+use serde_json::json;
+use tokio::time::{Instant, sleep_until};
+use tower::ServiceExt as _;
+
+use super::{TestServer, plan_body};
+
+type Header<'a> = (&'a str, &'a str);
+
+const HOST: Header = ("host", "localhost:7460");
+const SAME_ORIGIN: Header = ("origin", "http://localhost:7460");
+const PAGE_HEADER: Header = ("x-aegis-updates", "page");
+
+impl TestServer {
+    /// Sends a request with these headers. `/` is the web page, and any other path is relative to
+    /// the API prefix.
+    async fn browse(&self, method: &str, path: &str, headers: &[Header<'_>]) -> Response<Body> {
+        let prefix = if path == "/" { "" } else { PREFIX };
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{prefix}{path}"));
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let request = request.body(Body::from("{}")).unwrap();
+        router(&self.api).oneshot(request).await.unwrap()
+    }
+
+    async fn status(&self, method: &str, path: &str, headers: &[Header<'_>]) -> u16 {
+        self.browse(method, path, headers).await.status().as_u16()
+    }
+
+    /// Signs in as an operator, and returns the cookie's `name=value` pair and its attributes.
+    async fn sign_in(&self, origin: Header<'_>) -> (String, String) {
+        let token = format!("Bearer {}", secret_of(Role::Operator));
+        let headers = [HOST, origin, ("authorization", &token)];
+        let response = self.browse("POST", "/session", &headers).await;
+        let given = response.headers()[header::SET_COOKIE].to_str().unwrap();
+        let (cookie, attributes) = given.split_once(';').unwrap();
+        (cookie.to_owned(), attributes.to_owned())
+    }
+}
+
+#[tokio::test]
+async fn static_files_are_public_with_strict_csp() {
+    let server = TestServer::new();
+    for path in ["/", "/page.css", "/page.js"] {
+        let request = Request::get(path).body(Body::empty()).unwrap();
+        let response = router(&server.api).oneshot(request).await.unwrap();
+        let policy = &response.headers()[header::CONTENT_SECURITY_POLICY];
+        assert_eq!(response.status(), StatusCode::OK);
+        assert!(policy.to_str().unwrap().starts_with("default-src 'none'"));
+    }
+    assert!(!include_str!("../../../crates/server/src/dashboard/page.js").contains("innerHTML"));
+}
+
+#[tokio::test]
+async fn cookie_writes_require_same_origin() {
+    let server = TestServer::new();
+    server.send_as_admin("POST", "/plan", &plan_body()).await;
+    let (cookie, attributes) = server.sign_in(SAME_ORIGIN).await;
+    assert!(
+        attributes.ends_with("; HttpOnly; SameSite=Strict"),
+        "{attributes}"
+    );
+    let (_, over_tls) = server.sign_in(("origin", "https://localhost:7460")).await;
+    assert!(over_tls.ends_with("; Secure"), "{over_tls}");
+
+    let cookie = ("cookie", cookie.as_str());
+    assert_eq!(server.status("GET", "/whoami", &[HOST, cookie]).await, 200);
+    assert_eq!(server.status("GET", "/whoami", &[HOST]).await, 401);
+    let elsewhere = ("origin", "https://elsewhere.example");
+    let hidden = ("origin", "null");
+    for others in [
+        &[SAME_ORIGIN][..],
+        &[PAGE_HEADER],
+        &[PAGE_HEADER, elsewhere],
+        &[PAGE_HEADER, hidden],
+    ] {
+        let headers = [&[HOST, cookie], others].concat();
+        let refused = server.status("POST", "/plans/p-1/cancel", &headers).await;
+        assert_eq!(refused, 403, "{others:?}");
+    }
+    let headers = [HOST, cookie, PAGE_HEADER, SAME_ORIGIN];
+    assert_eq!(
+        server.status("POST", "/plans/p-1/cancel", &headers).await,
+        200
+    );
+}
+
+#[tokio::test]
+async fn cookie_is_not_a_token_and_can_be_revoked() {
+    let server = TestServer::new();
+    let ((first, _), (second, _)) = (
+        server.sign_in(SAME_ORIGIN).await,
+        server.sign_in(SAME_ORIGIN).await,
+    );
+    assert!(!first.contains(&secret_of(Role::Operator)), "{first}");
+    let as_token = format!("Bearer {}", first.split_once('=').unwrap().1);
+    let as_token = [("authorization", as_token.as_str())];
+    assert_eq!(server.status("GET", "/whoami", &as_token).await, 401);
+
+    let first = [HOST, SAME_ORIGIN, PAGE_HEADER, ("cookie", &first)];
+    let second = [HOST, ("cookie", &second)];
+    let mut stream = server.browse("GET", "/journal/events", &first).await;
+    assert_eq!(stream.status(), StatusCode::OK);
+    assert_eq!(server.status("DELETE", "/session", &first).await, 200);
+    assert_eq!(server.status("GET", "/whoami", &first).await, 401);
+    assert!(
+        stream.body_mut().frame().await.is_none(),
+        "the stream is still open after sign-out"
+    );
+
+    assert_eq!(server.status("GET", "/whoami", &second).await, 200);
+    let whoami = server
+        .send(Some(Role::Operator), "GET", "/whoami", "")
+        .await;
+    let token = format!(
+        "/tokens/{}",
+        whoami.body["principal"]
+            .as_str()
+            .unwrap()
+            .trim_start_matches("token ")
+    );
+    server.send_as_admin("DELETE", &token, &json!({})).await;
+    assert_eq!(server.status("GET", "/whoami", &second).await, 401);
+}
+
+#[tokio::test]
+async fn host_header_is_checked_only_for_browsers() {
+    let mut server = TestServer::new();
+    server.api = ApiState::new(
+        server.service.clone(),
+        AllowedHosts::Listed(vec!["db1".to_owned()]),
+    );
+    let (cookie, _) = server.sign_in(SAME_ORIGIN).await;
+    let token = format!("Bearer {}", secret_of(Role::Operator));
+    let (cookie, token) = (
+        ("cookie", cookie.as_str()),
+        ("authorization", token.as_str()),
+    );
+    for (name, status) in [
+        ("localhost:7460", 200),
+        ("10.0.0.1:7460", 200),
+        ("[::1]:7460", 200),
+        ("DB1:7460", 200),
+        ("db1.stranger.example:7460", 403),
+        ("127.0.0.1.stranger.example:7460", 403),
+    ] {
+        let host = ("host", name);
+        let statuses = [
+            server.status("GET", "/", &[host]).await,
+            server.status("GET", "/whoami", &[host, cookie]).await,
+            server.status("POST", "/session", &[host, token]).await,
+        ];
+        assert_eq!(statuses, [status; 3], "{name}");
+        assert_eq!(server.status("GET", "/whoami", &[host, token]).await, 200);
+    }
+    let tunnel = [("host", "localhost:17460")];
+    assert_eq!(server.status("GET", "/", &tunnel).await, 200);
+    server.api = ApiState::new(server.service.clone(), AllowedHosts::CheckedByTls);
+    assert_eq!(
+        server.status("GET", "/", &[("host", "any.example")]).await,
+        200
+    );
+}
+
+#[tokio::test]
+async fn response_cache_is_opt_in_authenticated_and_expires() {
+    let server = TestServer::new();
+    let plans = async |role, header| {
+        let response = server
+            .send_with_header(role, "GET", "/plans", "", header)
+            .await;
+        response.body["plans"].as_array().map(Vec::len)
+    };
+    let (viewer, page) = (Some(Role::Viewer), Some(("cache-control", "max-age=1")));
+    let (second, started) = (Duration::from_secs(1), Instant::now());
+    assert_eq!(plans(viewer, page).await, Some(0));
+    let cached_at = Instant::now();
+    server.send_as_admin("POST", "/plan", &plan_body()).await;
+    let shared = plans(Some(Role::Operator), page).await;
+    assert!(
+        shared == Some(0) || started.elapsed() >= second,
+        "{shared:?}"
+    );
+    assert_eq!(plans(None, page).await, None);
+    assert_eq!(plans(viewer, None).await, Some(1));
+    sleep_until(cached_at + second).await;
+    assert_eq!(plans(viewer, page).await, Some(1));
+}

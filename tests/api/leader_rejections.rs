@@ -1,0 +1,83 @@
+//! Rejection cases for entries that the leader appends, typically because an earlier entry has made
+//! them stale.
+//!
+//! Each case returns an encoded entry, which `main.rs` appends to a real member's log.
+
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::state_machine::commands::{
+    CloseMembership, Command, CreateToken, Grant, OpenTerm, RevokeToken, Tick,
+};
+use aegis_updates_server::control::machine::encode_submission;
+use aegis_updates_testbed::in_process::fixtures::submission;
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+
+pub type Case = (Rig, Vec<u8>);
+
+fn entry(member: MemberId, command: Command) -> Vec<u8> {
+    encode_submission(&submission(member, command)).unwrap()
+}
+
+pub async fn term_not_open() -> Case {
+    let tick = entry(ME, Command::Tick(Tick { previous_ms: 1 }));
+    (Rig::unopened().await, tick)
+}
+
+pub async fn term_already_open() -> Case {
+    let open = entry(ME, Command::OpenTerm(OpenTerm { idle_ms: Some(1) }));
+    (Rig::with_nodes(1).await, open)
+}
+
+pub async fn not_the_leader() -> Case {
+    let tick = entry(MemberId(2), Command::Tick(Tick { previous_ms: 1 }));
+    (Rig::with_nodes(3).await, tick)
+}
+
+/// The request was authenticated before its token was revoked, but is appended afterwards.
+pub async fn token_revoked() -> Case {
+    let (rig, id, role) = (Rig::with_nodes(1).await, "olga".to_owned(), Role::Admin);
+    let token = |id: &str| {
+        Command::CreateToken(CreateToken {
+            id: id.to_owned(),
+            hash: Digest::of(id.as_bytes()),
+            grants: Permission::Role(role),
+            ttl_ms: 60_000,
+            key: None,
+        })
+    };
+    for command in [token(&id), RevokeToken { id: id.clone() }.into()] {
+        rig.append(&submission(ME, command)).await.unwrap();
+    }
+    let mut late = submission(ME, token("another"));
+    late.actor = Principal::Token { id, role };
+    (rig, encode_submission(&late).unwrap())
+}
+
+pub async fn stale_decision() -> Case {
+    let rig = Rig::staged().await;
+    let grant = rig.grant(2, &[1, 2, 3]);
+    let grant = Grant {
+        revision: grant.revision + 1,
+        ..grant
+    };
+    (rig, entry(ME, Command::Grant(grant)))
+}
+
+pub async fn gate_shut() -> Case {
+    let rig = Rig::staged().await;
+    // The grant has no health evidence for the third node.
+    let grant = rig.grant(2, &[1, 2]);
+    (rig, entry(ME, Command::Grant(grant)))
+}
+
+pub async fn membership_not_open() -> Case {
+    let close = entry(ME, Command::CloseMembership(CloseMembership { done: true }));
+    (Rig::with_nodes(1).await, close)
+}
+
+/// An entry that no version can decode.
+pub async fn internal() -> Case {
+    (Rig::with_nodes(1).await, Vec::new())
+}

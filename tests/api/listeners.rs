@@ -1,0 +1,193 @@
+//! Tests access to the listeners.
+//!
+//! The member listener rejects members of other clusters and removed members, and lets a caller
+//! without a certificate only join. The daemon does not serve plaintext on a non-loopback address
+//! by accident.
+
+use std::process::{Command, Stdio};
+
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_raft::network::request_join;
+use aegis_updates_raft::pki::{Authority, fingerprint};
+use aegis_updates_server::control::peers::client::PeerCallError;
+use aegis_updates_server::control::peers::wire::HostsResponse;
+use aegis_updates_server::control::peers::{client, wire};
+use aegis_updates_testbed::in_process::rig::{ME, Rig, TIMEOUT, wall_now};
+use http::Request;
+use hyper::body::Bytes;
+
+use crate::test_peer::{TestPeer, start_peer, start_peer_in_cluster};
+
+const OTHER_CLUSTER: &str = "rock";
+
+async fn request_hosts(client_peer: &TestPeer) -> Result<HostsResponse, PeerCallError> {
+    let peers = client_peer.member.peer_client();
+    client::request(&peers, ME, wire::HOSTS, &(), TIMEOUT).await
+}
+
+async fn assert_rejected(rig: &Rig, client_peer: TestPeer) {
+    let before = rig.fingerprint();
+    let response = request_hosts(&client_peer).await;
+    assert!(
+        matches!(response, Err(PeerCallError::NotProcessed(_))),
+        "{response:?}"
+    );
+    assert_eq!(rig.fingerprint(), before);
+    client_peer.member.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_of_this_cluster_is_accepted() {
+    let rig = Rig::with_nodes(2).await;
+    let second = start_peer(2, &rig.authority, &rig.peer).await;
+    let response = request_hosts(&second).await;
+    assert!(
+        matches!(response, Ok(HostsResponse::Known(_))),
+        "{response:?}"
+    );
+    second.member.shutdown().await;
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_of_another_cluster_is_rejected() {
+    let rig = Rig::with_nodes(2).await;
+    let other_authority = Authority::create(OTHER_CLUSTER, wall_now()).unwrap();
+    assert_rejected(
+        &rig,
+        start_peer_in_cluster(2, OTHER_CLUSTER, &other_authority, &rig.peer).await,
+    )
+    .await;
+    // The certificate names this cluster, but another CA signed it.
+    assert_rejected(&rig, start_peer(2, &other_authority, &rig.peer).await).await;
+    // This cluster's CA signed the certificate, but it names another cluster.
+    assert_rejected(
+        &rig,
+        start_peer_in_cluster(2, OTHER_CLUSTER, &rig.authority, &rig.peer).await,
+    )
+    .await;
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removed_member_is_rejected_despite_valid_certificate() {
+    let rig = Rig::with_nodes(1).await;
+    let second = start_peer(2, &rig.authority, &rig.peer).await;
+    let seat = aegis_updates_raft::application::Node {
+        name: "node-2".to_owned(),
+        peer_addr: "127.0.0.1:1".to_owned(),
+        key: None,
+    };
+    rig.member().add_learner(2, seat, TIMEOUT).await.unwrap();
+    assert!(matches!(
+        request_hosts(&second).await,
+        Ok(HostsResponse::Known(_))
+    ));
+    rig.member().remove(2, TIMEOUT).await.unwrap();
+    assert_eq!(rig.state().head.membership.members, [MemberId(1)].into());
+    assert_rejected(&rig, second).await;
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn caller_without_certificate_may_only_join() {
+    let rig = Rig::with_nodes(1).await;
+    let ca = fingerprint(&rig.authority.certificate_pem).unwrap();
+    for path in [
+        wire::SUBMIT,
+        wire::PERMIT,
+        wire::MEMBERSHIP,
+        wire::HOSTS,
+        wire::SAMPLE,
+    ] {
+        let request = Request::post(path).body(Bytes::new()).unwrap();
+        let response = request_join(&rig.peer, ca, request, TIMEOUT).await.unwrap();
+        assert_eq!(response.status(), 403, "{path}");
+    }
+    rig.shutdown().await;
+}
+
+/// The member port is already in use, so the daemon exits before it probes a database.
+#[test]
+fn dev_mode_forms_cluster_once_and_requires_loopback() {
+    let dir = tempfile::tempdir().unwrap();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let serve = |members: &str| {
+        let (at, file) = (dir.path().display(), dir.path().join("config.toml"));
+        let text = format!(
+            "node = {{ name = 'db1', data_dir = '{at}/data', control_socket = '{at}/socket' }}
+            listen = {{ members = '{members}' }}
+            [database]
+            address = 'http://127.0.0.1:1'
+            address_advertised = 'http://192.0.2.1:1'
+            install_path = '{at}/database'"
+        );
+        std::fs::write(&file, text).unwrap();
+        let mut serve = Command::new(env!("CARGO_BIN_EXE_aegis-updates"));
+        let output = serve
+            .args(["serve", "--dev", "--config"])
+            .arg(file)
+            .output();
+        let output = output.unwrap();
+        [output.stdout, output.stderr].map(|text_output| String::from_utf8(text_output).unwrap())
+    };
+    let [token, text_output] = serve("192.0.2.1:7461");
+    assert!(
+        token.is_empty() && text_output.contains("--dev runs a single-host cluster"),
+        "{text_output}"
+    );
+    let local = taken.local_addr().unwrap().to_string();
+    let [token, text_output] = serve(&local);
+    assert!(token.starts_with("aut_"), "{text_output}");
+    let [token, text_output] = serve(&local);
+    assert!(
+        token.is_empty() && text_output.contains("in use"),
+        "{text_output}"
+    );
+}
+
+/// Runs the real binary with the output of `config example`, minus its TLS section.
+#[test]
+fn plaintext_non_loopback_listener_fails_at_startup() {
+    let dir = tempfile::tempdir().unwrap();
+    let program = env!("CARGO_BIN_EXE_aegis-updates");
+    let example = Command::new(program).args(["config", "example"]).output();
+    let text = String::from_utf8(example.unwrap().stdout).unwrap();
+    let mut table: toml::Table = toml::from_str(&text).unwrap();
+    table.remove("tls");
+    let data_dir = dir.path().join("data");
+    set(&mut table, "node", "data_dir", data_dir.to_str().unwrap());
+    let file = dir.path().join("config.toml");
+    let mut serve = |api: &str| {
+        set(&mut table, "listen", "api", api);
+        std::fs::write(&file, toml::to_string(&table).unwrap()).unwrap();
+        let config = file.to_str().unwrap();
+        let output = Command::new(program)
+            .args(["serve", "--config", config])
+            .stdin(Stdio::null())
+            .output();
+        let output = output.unwrap();
+        (
+            output.status.code(),
+            String::from_utf8(output.stderr).unwrap(),
+        )
+    };
+    for api in ["0.0.0.0:0", "[::]:0", "192.0.2.1:7460"] {
+        let (code, text_output) = serve(api);
+        assert_eq!(code, Some(78), "{text_output}");
+        assert!(
+            text_output.contains("listen.api") && text_output.contains("loopback"),
+            "{text_output}"
+        );
+        assert!(!data_dir.exists(), "{text_output}");
+    }
+    // With a loopback address this check passes, and the daemon fails later because it belongs to
+    // no cluster.
+    let (_, text_output) = serve("127.0.0.1:0");
+    assert!(!text_output.contains("listen.api"), "{text_output}");
+}
+
+fn set(table: &mut toml::Table, section: &str, key: &str, value: &str) {
+    let section = table[section].as_table_mut().unwrap();
+    section.insert(key.to_owned(), value.into());
+}

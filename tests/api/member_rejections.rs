@@ -1,0 +1,304 @@
+//! Rejection cases for requests from another member, its host agent or a joining node.
+//!
+//! The requests go to the member listener, with a member certificate or, for a join, without one. A
+//! few cases, such as forming a cluster, are submitted by the member's own daemon. Each case is
+//! named for the `Refusal` that it triggers, and `main.rs` runs it.
+
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::base::limits::{GRANT_AGE_MAX, NODES_MAX};
+use aegis_updates_core::fleet::intent::{Permit, PermitKind};
+use aegis_updates_core::fleet::observation::{IntentResult, Notice, Observation, Report};
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::commands::{
+    AcceptPermit, Command, FormCluster, JoinCluster, PausePlan, RevertNode, Settings, Tick,
+};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::submission::Submission;
+use aegis_updates_raft::network::{JOIN, request_join};
+use aegis_updates_raft::pki::{Request, fingerprint};
+use aegis_updates_server::control::peers::wire::{
+    JoinRequest, JoinResponse, PermitRequest, PermitResponse, SubmitRequest, SubmitResponse,
+};
+use aegis_updates_server::control::peers::{client, wire};
+use aegis_updates_server::control::service::WriteError;
+use aegis_updates_testbed::in_process::fixtures::{
+    PLAN, healthy_database, join_token, joiner, node_name, spec, submission,
+};
+use aegis_updates_testbed::in_process::rig::{ME, Rig, TIMEOUT};
+use http::Request as Message;
+use hyper::body::Bytes;
+
+use crate::test_peer::start_peer;
+
+const SECOND: MemberId = MemberId(2);
+
+/// A request to the member under test.
+pub enum MemberRequest {
+    Join(JoinCluster),
+    /// A permit request from the host of the second node.
+    Permit(Permit),
+    Observe(Observation),
+    /// A command from the member's own daemon.
+    Local(Box<Command>),
+}
+
+impl MemberRequest {
+    /// Sends the request and returns its rejection. Panics on any other outcome.
+    pub async fn send(self, rig: &Rig) -> Refusal {
+        match self {
+            Self::Join(joiner) => join(rig, joiner).await,
+            Self::Permit(permit) => {
+                let payload = PermitRequest {
+                    node: node_name(2),
+                    permit,
+                };
+                match send_as_peer(rig, wire::PERMIT, &payload).await {
+                    PermitResponse::Err(WriteError::Refused(refusal)) => refusal,
+                    other => panic!("not refused: {other:?}"),
+                }
+            }
+            Self::Observe(observation) => {
+                let payload = SubmitRequest {
+                    actor: Principal::Member { member: SECOND },
+                    reason: None,
+                    request: None,
+                    command: Command::Observe(observation),
+                    within_ms: 5_000,
+                };
+                match send_as_peer(rig, wire::SUBMIT, &payload).await {
+                    SubmitResponse::Err(WriteError::Refused(refusal)) => refusal,
+                    other => panic!("not refused: {other:?}"),
+                }
+            }
+            Self::Local(command) => {
+                let replica = rig.member_service.replica();
+                match replica.submit(replica.member_request(*command)).await {
+                    Err(WriteError::Refused(refusal)) => refusal,
+                    other => panic!("not refused: {other:?}"),
+                }
+            }
+        }
+    }
+}
+
+async fn send_as_peer<A: serde::Serialize, T: serde::de::DeserializeOwned>(
+    rig: &Rig,
+    path: &str,
+    payload: &A,
+) -> T {
+    let second = start_peer(SECOND.0, &rig.authority, &rig.peer).await;
+    let peers = second.member.peer_client();
+    let response = client::request(&peers, ME, path, payload, TIMEOUT)
+        .await
+        .unwrap();
+    second.member.shutdown().await;
+    response
+}
+
+async fn join(rig: &Rig, joiner: JoinCluster) -> Refusal {
+    let payload = JoinRequest {
+        owned_by: None,
+        joiner,
+        csr_pem: Request::create().unwrap().csr_pem,
+        supports: None,
+    };
+    let request = Message::post(JOIN)
+        .body(Bytes::from(wire::encode(&payload).unwrap()))
+        .unwrap();
+    let ca = fingerprint(&rig.authority.certificate_pem).unwrap();
+    let response = request_join(&rig.peer, ca, request, TIMEOUT).await.unwrap();
+    match wire::decode(response.body()).unwrap() {
+        JoinResponse::NotAdmitted(WriteError::Refused(refusal)) => refusal,
+        other => panic!("not refused: {other:?}"),
+    }
+}
+
+pub type Case = (Rig, MemberRequest);
+
+pub async fn not_formed() -> Case {
+    let payload = MemberRequest::Join(joiner(2, Digest::of(b"secret")));
+    (Rig::unformed().await, payload)
+}
+
+pub async fn already_formed() -> Case {
+    let founder = FormCluster {
+        cluster: "another".to_owned(),
+        node: node_name(1),
+        member: ME,
+        address: String::new(),
+        api: String::new(),
+        peer: String::new(),
+        zone: None,
+        key: None,
+        watched: false,
+        settings: Settings::default(),
+        token: None,
+        version: None,
+    };
+    (
+        Rig::with_nodes(1).await,
+        MemberRequest::Local(Box::new(Command::FormCluster(founder))),
+    )
+}
+
+pub async fn bad_join_token() -> Case {
+    let payload = MemberRequest::Join(joiner(2, Digest::of(b"guessed")));
+    (Rig::with_nodes(1).await, payload)
+}
+
+pub async fn name_taken() -> Case {
+    let rig = Rig::with_nodes(2).await;
+    let secret = Digest::of(b"secret");
+    rig.must_apply(ME, join_token("join-9", secret)).await;
+    let other = JoinCluster {
+        nonce: Digest::of(b"of another host"),
+        ..joiner(2, secret)
+    };
+    (rig, MemberRequest::Join(other))
+}
+
+/// Covers separate hosts that all advertise the same database address, such as 127.0.0.1.
+pub async fn address_taken() -> Case {
+    let rig = Rig::with_nodes(2).await;
+    let secret = Digest::of(b"secret");
+    rig.must_apply(ME, join_token("join-9", secret)).await;
+    let other = JoinCluster {
+        address: joiner(2, secret).address,
+        ..joiner(3, secret)
+    };
+    (rig, MemberRequest::Join(other))
+}
+
+pub async fn too_many_nodes() -> Case {
+    let rig = Rig::with_nodes(1).await;
+    let secret = |number: u64| Digest::of(&number.to_be_bytes());
+    let more = 2..=NODES_MAX as u64;
+    let tokens = more
+        .clone()
+        .chain([9_999])
+        .map(|number| submission(ME, join_token(&format!("join-{number}"), secret(number))));
+    rig.must_apply_all(tokens).await;
+    let join = |number| submission(ME, Command::JoinCluster(joiner(number, secret(number))));
+    rig.must_apply_all(more.map(join)).await;
+    (rig, MemberRequest::Join(joiner(9_999, secret(9_999))))
+}
+
+pub async fn stale_generation() -> Case {
+    let rig = Rig::granted().await;
+    let before = rig.permit(PermitKind::Drain, 1);
+    let after = rig.node(2).generation;
+    let revert = Command::RevertNode(RevertNode {
+        node: node_name(2),
+        after,
+    });
+    rig.must_apply(ME, revert).await;
+    rig.send_health_samples();
+    (rig, MemberRequest::Permit(before))
+}
+
+pub async fn stale_report() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    let observation = rig.observation(2, healthy_database(), Report::Noticed(Notice::Changed));
+    rig.commit_report(2, healthy_database(), Report::Noticed(Notice::Changed))
+        .await;
+    (rig, MemberRequest::Observe(observation))
+}
+
+pub async fn foreign_report() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    let observation = rig.observation(3, healthy_database(), Report::Noticed(Notice::Changed));
+    (rig, MemberRequest::Observe(observation))
+}
+
+pub async fn permit_answered() -> Case {
+    let rig = Rig::granted().await;
+    let response = IntentResult::Returned {
+        reason: "no permit was granted".to_owned(),
+    };
+    let answered = Report::Answered {
+        answer: response,
+        acted: false,
+    };
+    rig.commit_report(2, healthy_database(), answered).await;
+    rig.send_health_samples();
+    let permit = rig.permit(PermitKind::Drain, 1);
+    (rig, MemberRequest::Permit(permit))
+}
+
+pub async fn begin_out_of_order() -> Case {
+    let rig = Rig::granted().await;
+    rig.send_health_samples();
+    let permit = rig.permit(PermitKind::Restart, 1);
+    (rig, MemberRequest::Permit(permit))
+}
+
+/// In a hard fork, one node requests its restart before the others are drained.
+pub async fn not_in_step() -> Case {
+    let strategy = Strategy {
+        hard_fork: true,
+        ..Strategy::default()
+    };
+    let rig = Rig::staged_with(strategy).await;
+    rig.must_apply(ME, Command::Grant(rig.grant(2, &[1, 2, 3])))
+        .await;
+    let node = node_name(2);
+    let permit = rig.permit(PermitKind::Drain, 1);
+    let drain = Command::AcceptPermit(AcceptPermit { node, permit });
+    rig.must_apply(MemberId(2), drain).await;
+    rig.send_health_samples();
+    let permit = rig.permit(PermitKind::Restart, 2);
+    (rig, MemberRequest::Permit(permit))
+}
+
+pub async fn begin_repeated() -> Case {
+    let rig = Rig::permitted().await;
+    rig.send_health_samples();
+    let permit = rig.permit(PermitKind::Drain, 1);
+    (rig, MemberRequest::Permit(permit))
+}
+
+pub async fn plan_not_in_progress() -> Case {
+    let rig = Rig::granted().await;
+    rig.must_apply(ME, Command::PausePlan(PausePlan { plan: PLAN }))
+        .await;
+    rig.send_health_samples();
+    let permit = rig.permit(PermitKind::Drain, 1);
+    (rig, MemberRequest::Permit(permit))
+}
+
+pub async fn take_of_old_term() -> Case {
+    let rig = Rig::granted().await.restart().await;
+    rig.open_term().await;
+    rig.send_health_samples();
+    let permit = rig.permit(PermitKind::Drain, 1);
+    (rig, MemberRequest::Permit(permit))
+}
+
+pub async fn take_too_old() -> Case {
+    let rig = Rig::granted().await;
+    let tick = submission(ME, Command::Tick(Tick { previous_ms: 1 }));
+    // One entry advances the replicated run time by at most two seconds.
+    let Millis(age) = GRANT_AGE_MAX;
+    for _ in 0..=age / 2_000 {
+        let late = Submission {
+            elapsed_ms: 2_000,
+            ..tick.clone()
+        };
+        rig.append(&late).await.unwrap();
+    }
+    rig.send_health_samples();
+    let permit = rig.permit(PermitKind::Drain, 1);
+    (rig, MemberRequest::Permit(permit))
+}
+
+/// If approvals are required, a plan needs an identifiable author. A command from a host could come
+/// from any local user.
+pub async fn maker_unknown() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    crate::client_rejections::require_approvals(&rig).await;
+    let create = Command::CreatePlan(spec(None, Strategy::default()));
+    (rig, MemberRequest::Local(Box::new(create)))
+}

@@ -1,0 +1,259 @@
+//! Tests the endpoints that do in one request what the CLI does in several (drain, supersede,
+//! continue and scope operations), and those for holds, artifacts and journal export.
+
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::state_machine::commands::{HoldRolls, RecordUnreachable};
+use aegis_updates_core::state_machine::hold_gates;
+use aegis_updates_testbed::in_process::fixtures::{PLAN, node_name};
+use aegis_updates_testbed::in_process::rig::{ME, Rig, TEST_BINARY};
+use serde_json::{Value, json};
+
+use crate::client_rejections::{ApiRequest, plan_action, plan_request, require_approvals};
+use crate::edits::send_expecting;
+
+/// Builds a request for the binary that the rig's stub host serves.
+pub fn artifact_request() -> ApiRequest {
+    ApiRequest::get(&format!("/artifacts/{}", Digest::of(TEST_BINARY)))
+}
+
+/// Builds a POST of a valid release to `path`, with the given fields overridden.
+fn post_release(path: &str, changed: Value) -> ApiRequest {
+    ApiRequest::post(path, plan_request(changed).body.unwrap())
+}
+
+/// Asserts that the request is rejected with this status and code, and changes nothing.
+async fn assert_rejected(rig: &Rig, request: ApiRequest, status: u16, code: &str) {
+    let before = rig.fingerprint();
+    assert_eq!(send_expecting(rig, request, status).await["code"], code);
+    assert_eq!(rig.fingerprint(), before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drain_is_immediate_idempotent_and_atomic() {
+    let rig = Rig::with_nodes(3).await;
+    rig.send_health_samples();
+    let drain = |node| ApiRequest::post(&format!("/nodes/{node}/drain"), json!({ "ttl": "2h" }));
+    let once = drain("node-2").header("idempotency-key", "once");
+    let created = send_expecting(&rig, once.clone(), 201).await;
+    assert_eq!(created["plan"]["status"], "InProgress");
+    assert_eq!(created["plan"]["kind"], "drain");
+    assert_eq!(send_expecting(&rig, once, 200).await["plan"]["id"], "p-1");
+    assert_rejected(&rig, drain("node-3"), 409, "plan_live").await;
+    let supersede = post_release("/plans/p-1/supersede", json!({}));
+    assert_rejected(&rig, supersede, 409, "wrong_status").await;
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn successor_plan_is_atomic_and_inherits_nodes_and_strategy() {
+    let rig = Rig::with_nodes(3).await;
+    rig.send_health_samples();
+    let first = json!({ "nodes": ["node-2"], "strategy": { "deadlines": { "soak": "7s" } } });
+    send_expecting(&rig, plan_request(first), 201).await;
+    rig.execute_plan().await;
+    assert_rejected(&rig, plan_action("continue"), 409, "wrong_status").await;
+    let supersede = |changed| post_release("/plans/p-1/supersede", changed);
+    let elsewhere = json!({ "binary_url": "https://other.example/x" });
+    assert_rejected(&rig, supersede(elsewhere), 422, "url_not_allowed").await;
+    let once = supersede(json!({ "version": "1.2.0" })).header("idempotency-key", "once");
+    send_expecting(&rig, once.clone(), 201).await;
+    assert_eq!(rig.state().plans[&PLAN].status, Status::Cancelled);
+    let second = send_expecting(&rig, once, 200).await;
+
+    send_expecting(&rig, ApiRequest::post("/plans/p-2/cancel", json!({})), 200).await;
+    let third = send_expecting(
+        &rig,
+        ApiRequest::post("/plans/p-2/continue", json!({})),
+        201,
+    )
+    .await;
+    for plan in [&second["plan"], &third["plan"]] {
+        assert_eq!(
+            (&plan["status"], &plan["version"]),
+            (&json!("InProgress"), &json!("1.2.0"))
+        );
+        assert_eq!(plan["asked_nodes"], json!(["node-2"]));
+        assert_eq!(plan["strategy"]["deadlines"]["soak"], "7s");
+    }
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn successor_plan_waits_for_node_in_progress() {
+    let rig = Rig::permitted().await;
+    rig.send_health_samples();
+    let supersede = post_release("/plans/p-1/supersede", json!({ "version": "1.2.0" }));
+    assert_eq!(
+        send_expecting(&rig, supersede, 201).await["plan"]["status"],
+        "Pending"
+    );
+    assert!(rig.state().plans[&PLAN].cancelling);
+    let why = send_expecting(&rig, ApiRequest::get("/plans/p-2/explain"), 200).await;
+    assert!(why.to_string().contains("after p-1 ends"), "{why}");
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scope_endpoints_cut_over_roll_back_and_approve() {
+    let rig = Rig::with_nodes(3).await;
+    rig.send_health_samples();
+    send_expecting(
+        &rig,
+        ApiRequest::put("/scopes/west", json!({ "nodes": ["node-2"] })),
+        200,
+    )
+    .await;
+    let cutover = || post_release("/scopes/west/cutovers", json!({}));
+    let created = send_expecting(&rig, cutover(), 201).await;
+    assert_eq!(created["plan"]["asked_nodes"], json!(["node-2"]));
+    for is_heard in [false, true] {
+        let (plan, node) = (PLAN, node_name(2));
+        rig.must_apply(
+            ME,
+            RecordUnreachable {
+                plan,
+                node,
+                is_heard,
+            }
+            .into(),
+        )
+        .await;
+    }
+    let found = send_expecting(&rig, ApiRequest::get("/scopes/west/partitions"), 200).await;
+    let facts = found["records"].as_array().unwrap().iter();
+    assert!(
+        facts
+            .map(|record| &record["fact"]["fact"])
+            .eq(["heard_again", "cut_off"])
+    );
+    send_expecting(
+        &rig,
+        ApiRequest::post("/scopes/west/rollback", json!({})),
+        200,
+    )
+    .await;
+    assert_eq!(rig.state().plans[&PLAN].status, Status::RolledBack);
+
+    require_approvals(&rig).await;
+    assert_eq!(
+        send_expecting(&rig, cutover(), 201).await["plan"]["status"],
+        "Pending"
+    );
+    let approvals = send_expecting(&rig, ApiRequest::get("/plans/p-2/approvals"), 200).await;
+    assert_eq!(
+        (&approvals["needed"], &approvals["approved_by"]),
+        (&json!(1), &json!([]))
+    );
+    assert!(
+        approvals["statement"]
+            .as_str()
+            .unwrap()
+            .contains("\nplan p-2\nrevision 1\n")
+    );
+    // The scope's endpoint resolves to the plan, so both endpoints reject this token, the plan's
+    // author, alike.
+    let approval = ApiRequest::post(
+        "/scopes/west/approvals",
+        json!({ "revision": 1, "signature": "AA==" }),
+    );
+    let direct = ApiRequest::post("/plans/p-2/approvals", approval.body.clone().unwrap());
+    assert_eq!(
+        approval.send(&rig.api).await.json(),
+        direct.send(&rig.api).await.json()
+    );
+    send_expecting(&rig, cutover(), 201).await;
+    assert_rejected(&rig, approval, 409, "no_plan_meant").await;
+    assert_eq!(rig.state().plans[&PlanId(3)].status, Status::Pending);
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scope_rollback_rejects_plan_with_outside_nodes() {
+    let rig = Rig::running().await;
+    send_expecting(
+        &rig,
+        ApiRequest::put("/scopes/west", json!({ "nodes": ["node-2"] })),
+        200,
+    )
+    .await;
+    assert_rejected(
+        &rig,
+        ApiRequest::post("/scopes/west/rollback", json!({})),
+        409,
+        "no_plan_meant",
+    )
+    .await;
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn releasing_one_hold_keeps_the_other() {
+    let rig = Rig::with_nodes(1).await;
+    rig.must_apply(ME, HoldRolls { ttl_ms: 60_000 }.into())
+        .await;
+    let hold = ApiRequest {
+        role: Some(Role::Operator),
+        ..ApiRequest::post("/holds", json!({ "ttl": "1h" })).header("x-reason", "incident")
+    };
+    send_expecting(&rig, hold, 200).await;
+    let detail = hold_gates::hold(&rig.state()).unwrap_err().detail;
+    assert!(
+        detail.starts_with("rolls are held by operator-1 for another "),
+        "{detail}"
+    );
+    let both = ": incident (also held by the cluster)";
+    assert!(detail.ends_with(both), "{detail}");
+    for changed in [true, false] {
+        let ended = send_expecting(&rig, ApiRequest::delete("/holds/operator-1"), 200).await;
+        assert_eq!(ended["changed"], changed);
+        let remaining = send_expecting(&rig, ApiRequest::get("/holds"), 200).await;
+        assert_eq!(remaining["holds"].as_array().unwrap().len(), 1);
+        assert_eq!(remaining["holds"][0]["by"], "member node-1");
+    }
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn artifact_download_supports_ranges() {
+    let rig = Rig::with_nodes(1).await;
+    let whole = artifact_request().send(&rig.api).await;
+    assert_eq!((whole.status, whole.text().as_bytes()), (200, TEST_BINARY));
+    let part = artifact_request()
+        .header("range", "bytes=2-8")
+        .send(&rig.api)
+        .await;
+    assert_eq!(
+        (part.status, part.text().as_bytes()),
+        (206, &TEST_BINARY[2..=8])
+    );
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn multi_page_journal_is_exported_and_verified() {
+    let rig = Rig::with_nodes(1).await;
+    let hold = || {
+        aegis_updates_testbed::in_process::fixtures::submission(
+            ME,
+            HoldRolls { ttl_ms: 60_000 }.into(),
+        )
+    };
+    rig.must_apply_all((0..1_500).map(|_| hold())).await;
+    let head = rig.state().head.journal.clone();
+    let found = send_expecting(&rig, ApiRequest::get("/journal/verify"), 200).await;
+    assert_eq!(
+        (&found["intact"], &found["records"]),
+        (&json!(true), &json!(head.count))
+    );
+    let export = ApiRequest::get("/journal/export")
+        .send(&rig.api)
+        .await
+        .text();
+    assert!(head.count > 1_500 && export.lines().count() as u64 == head.count);
+    let last: Value = serde_json::from_str(export.lines().last().unwrap()).unwrap();
+    assert_eq!(last["chain"], json!(head.chain));
+    rig.shutdown().await;
+}

@@ -1,0 +1,118 @@
+//! Rejection cases and tests for rollbacks and backup restores. `main.rs` runs the cases over HTTP.
+
+use aegis_updates_api::plan::Plan;
+use aegis_updates_core::fleet::intent::PermitKind;
+use aegis_updates_core::fleet::observation::{Database, IntentResult, Report};
+use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::commands::{
+    AcceptPermit, CancelPlan, Command, ExecutePlan, RollBackPlan,
+};
+use aegis_updates_testbed::in_process::fixtures::{PLAN, node_name, old_binary, spec};
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+
+use crate::client_rejections::{ApiRequest, Case, plan_action};
+
+pub async fn nothing_to_roll_back() -> Case {
+    let rig = Rig::pending().await;
+    rig.must_apply(ME, Command::CancelPlan(CancelPlan { plan: PLAN }))
+        .await;
+    (rig, plan_action("rollback"))
+}
+
+/// A cluster whose plan has completed, because every node already ran the new binary.
+async fn completed() -> Rig {
+    let rig = Rig::running().await;
+    let new = spec(None, Strategy::default()).release.unwrap().binary();
+    let database = Database {
+        digest: Some(new.digest),
+        installed: Some(new.digest),
+        version: Some(new.version),
+        healthy: true,
+        drained: false,
+    };
+    for number in 1..=3 {
+        let rollback_target = old_binary();
+        let preflight = Report::Preflight { rollback_target };
+        rig.commit_report(number, database.clone(), preflight).await;
+        let already_updated = Report::Answered {
+            answer: IntentResult::AlreadyThere,
+            acted: false,
+        };
+        rig.commit_report(number, database.clone(), already_updated)
+            .await;
+    }
+    rig
+}
+
+pub async fn no_backup() -> Case {
+    (completed().await, plan_action("restore"))
+}
+
+pub async fn rolled_again() -> Case {
+    let rig = completed().await;
+    rig.create_plan(spec(None, Strategy::default())).await;
+    let execute = ExecutePlan {
+        plan: "p-2".parse().unwrap(),
+        revision: None,
+        basis: None,
+    };
+    rig.must_apply(ME, execute.into()).await;
+    let rollback_target = old_binary();
+    rig.commit_report(
+        2,
+        rig.node(2).database.clone(),
+        Report::Preflight { rollback_target },
+    )
+    .await;
+    (rig, plan_action("restore"))
+}
+
+/// Tries to roll back `p-2`, which is itself the cancelled rollback of a completed plan.
+pub async fn took_back() -> Case {
+    let rig = completed().await;
+    let (plan, nodes) = (PLAN, None);
+    rig.must_apply(
+        ME,
+        Command::RollBackPlan(RollBackPlan {
+            plan,
+            nodes,
+            data: Default::default(),
+        }),
+    )
+    .await;
+    let plan = "p-2".parse().unwrap();
+    rig.must_apply(ME, Command::CancelPlan(CancelPlan { plan }))
+        .await;
+    (
+        rig,
+        ApiRequest::post("/plans/p-2/rollback", serde_json::json!({})),
+    )
+}
+
+pub async fn past_no_return() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    let mut plan_spec = spec(None, Strategy::default());
+    plan_spec.release.as_mut().unwrap().irreversible = true;
+    rig.create_plan(plan_spec).await;
+    rig.execute_plan().await;
+    rig.stage().await;
+    rig.must_apply(ME, rig.grant(2, &[1, 2, 3]).into()).await;
+    for kind in [PermitKind::Drain, PermitKind::Restart] {
+        let (node, permit) = (node_name(2), rig.permit(kind, 1));
+        rig.must_apply(rig.node(2).member, AcceptPermit { node, permit }.into())
+            .await;
+    }
+    (rig, plan_action("rollback"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finished_rollback_does_not_suggest_another_rollback() {
+    let rig = completed().await;
+    let state = rig.state();
+    let mut plan = state.plans[&PLAN].clone();
+    assert_eq!(Plan::of(&plan, &state).next, ["rollback p-1"]);
+    plan.kind = Kind::Rollback;
+    assert_eq!(Plan::of(&plan, &state).next, [""; 0]);
+    rig.shutdown().await;
+}

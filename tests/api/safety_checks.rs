@@ -1,0 +1,69 @@
+//! Rejection cases and tests for the safety checks (gates) that must pass before a plan starts or a
+//! node is stopped.
+
+use aegis_updates_core::fleet::intent::PermitKind;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::commands::{AdvanceEpoch, InvalidateCache};
+use aegis_updates_server::control::peers::wire::PermitRequest;
+use aegis_updates_testbed::in_process::fixtures::{node_name, old_binary};
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use serde_json::json;
+
+use crate::client_rejections::{ApiRequest, Case, plan_request};
+
+pub async fn window_too_short() -> Case {
+    let strategy = json!({ "window": "daily 02:00-02:01", "deadlines": { "soak": "2m" } });
+    (
+        Rig::with_nodes(3).await,
+        plan_request(json!({ "strategy": strategy })),
+    )
+}
+
+pub async fn gate_needed() -> Case {
+    let path = "/plans/p-1/overrides/databases";
+    (Rig::running().await, ApiRequest::post(path, json!({})))
+}
+
+pub async fn way_back_needed() -> Case {
+    let fields = json!({ "irreversible": true, "strategy": { "hard_fork": true } });
+    (Rig::with_nodes(3).await, plan_request(fields))
+}
+
+pub async fn epoch_fenced() -> Case {
+    let rig = Rig::pending_with(Strategy {
+        hard_fork: true,
+        ..Strategy::default()
+    })
+    .await;
+    let from = rig.state().head.identity_epoch;
+    rig.must_apply(ME, AdvanceEpoch { from }.into()).await;
+    (
+        rig,
+        ApiRequest::post("/execute", json!({ "plan_id": "p-1" })),
+    )
+}
+
+pub async fn preview_outdated() -> Case {
+    let body = json!({ "plan_id": "p-1", "basis": old_binary().digest });
+    (Rig::pending().await, ApiRequest::post("/execute", body))
+}
+
+#[tokio::test]
+async fn restart_permit_waits_for_cache_invalidation() {
+    let rig = Rig::permitted().await;
+    let request_permit = async || {
+        let (node, permit) = (node_name(2), rig.permit(PermitKind::Restart, 1));
+        rig.member_service
+            .handle_permit(rig.node(2).member, PermitRequest { node, permit })
+            .await
+    };
+    rig.send_health_samples();
+    let keys = vec!["row".to_owned()];
+    rig.must_apply(ME, InvalidateCache { keys, epoch: 1 }.into())
+        .await;
+    let refused = request_permit().await.unwrap_err().to_string();
+    assert!(refused.contains("cache invalidation"), "{refused}");
+    rig.send_health_samples();
+    request_permit().await.unwrap();
+    rig.shutdown().await;
+}

@@ -1,0 +1,284 @@
+//! Valid and invalid samples of the client and membership commands, as input for `command_sweep`.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::{MemberId, PlanId, SnapshotId};
+use aegis_updates_core::base::version;
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_core::plans::gates::Gate;
+use aegis_updates_core::plans::plan::Direction;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::releases::quarantine::Revocation;
+use aegis_updates_core::scopes::Scope;
+use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
+use aegis_updates_core::state_machine::commands::{
+    AbortSnapshot, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change, ChangeSettings,
+    ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan, FormCluster, HoldRolls,
+    InvalidateCache, LabelNode, LiftQuarantine, OpenMembership, OverrideGate, PausePlan,
+    ProposeSnapshot, PruneJournal, PutScope, QuarantineRelease, RaiseVersion, RecordUpload,
+    ReleaseHold, ReleaseSlot, ReplaceAdmin, RestoreBackups, RestoreState, ResumePlan, RetryNode,
+    RevokeToken, RollBackPlan, RotateToken, ScheduleRolls, Settings, SkipNode, StartCaRotation,
+    TrustRepository, UndrainNode, UpdateMetadata,
+};
+use aegis_updates_testbed::in_process::fixtures::{
+    join_token, joiner, node_name, repository, spec, token,
+};
+use aegis_updates_testbed::in_process::rig::ME;
+
+use crate::command_sweep::{PLANS, nodes};
+
+pub fn operator_commands() -> Vec<Command> {
+    let mut commands = vec![
+        Command::CreatePlan(spec(None, Strategy::default())),
+        Command::CreatePlan(spec(Some(&[]), Strategy::default())),
+        Command::CreatePlan(spec(Some(&[9]), Strategy::default())),
+        Command::RevokeToken(RevokeToken { id: "x".to_owned() }),
+        token("viewer-1", "another", Permission::Join),
+        join_token("join", Digest::of(b"join")),
+        Command::LabelNode(LabelNode {
+            node: node_name(2),
+            set: vec!["role=replica".parse().unwrap()],
+            remove: Vec::new(),
+        }),
+        Command::RotateToken(RotateToken {
+            id: "viewer-1".to_owned(),
+            hash: Digest::of(b"rotated"),
+            ttl_ms: 1,
+        }),
+    ];
+    for plan in PLANS {
+        for revision in [None, Some(7)] {
+            commands.push(Command::ExecutePlan(ExecutePlan {
+                plan,
+                revision,
+                basis: None,
+            }));
+        }
+        for direction in [None, Some(Direction::Forward), Some(Direction::Back)] {
+            commands.push(Command::ResumePlan(ResumePlan { plan, direction }));
+        }
+        commands.push(Command::PausePlan(PausePlan { plan }));
+        commands.extend(edits(plan));
+        for gate in Gate::ALL {
+            commands.push(Command::OverrideGate(OverrideGate {
+                plan,
+                gate,
+                withdrawn: false,
+            }));
+        }
+        commands.push(Command::CancelPlan(CancelPlan { plan }));
+        commands.push(RestoreBackups { plan }.into());
+        for nodes in [
+            None,
+            Some([node_name(2)].into()),
+            Some([node_name(9)].into()),
+        ] {
+            commands.push(Command::RollBackPlan(RollBackPlan {
+                plan,
+                nodes,
+                data: Default::default(),
+            }));
+        }
+        for node in nodes() {
+            let retried = node.clone();
+            commands.push(Command::RetryNode(RetryNode {
+                plan,
+                node: retried,
+            }));
+            commands.push(Command::SkipNode(SkipNode { plan, node }));
+        }
+    }
+    for node in nodes() {
+        commands.push(Command::ClearDrift(ClearDrift { node: node.clone() }));
+        for (host_is_off, heard) in [(false, false), (false, true), (true, false), (true, true)] {
+            let node = node.clone();
+            commands.push(Command::ReleaseSlot(ReleaseSlot {
+                node,
+                host_is_off,
+                heard,
+            }));
+        }
+    }
+    commands
+}
+
+fn edits(plan: PlanId) -> [Command; 3] {
+    let elsewhere = |sha256: &[u8]| Source {
+        url: "https://ok.example/elsewhere".to_owned(),
+        sha256: Digest::of(sha256),
+    };
+    [None, Some(elsewhere(b"new")), Some(elsewhere(b"other"))].map(|source| {
+        let deadlines = Deadlines {
+            verify: Millis::seconds(600),
+            ..Deadlines::default()
+        };
+        Command::EditPlan(EditPlan {
+            plan,
+            deadlines,
+            source,
+            revision: None,
+        })
+    })
+}
+
+pub fn release_commands() -> Vec<Command> {
+    let mut repository = repository();
+    let revocation = Revocation {
+        version: "1.1.0".to_owned(),
+        reason: "it loses writes".to_owned(),
+    };
+    let sha256 = Digest::of(b"new");
+    let quarantine = Command::QuarantineRelease(QuarantineRelease {
+        sha256,
+        version: "1.1.0".to_owned(),
+    });
+    let lift = Command::LiftQuarantine(LiftQuarantine { sha256 });
+    let trust = Command::TrustRepository(TrustRepository {
+        repository: repository.clone(),
+    });
+    let metadata = &mut repository.metadata;
+    metadata.versions.timestamp = 1;
+    metadata.revoked.insert(sha256, revocation);
+    let metadata = metadata.clone();
+    let keep = Command::UpdateMetadata(UpdateMetadata { metadata });
+    let window = "daily 00:00-00:00".parse().ok();
+    let schedule = Command::ScheduleRolls(ScheduleRolls {
+        window,
+        cohorts: [].into(),
+    });
+    vec![trust, quarantine, keep, lift, schedule]
+}
+
+pub fn membership_commands() -> Vec<Command> {
+    let founder = FormCluster {
+        cluster: "another".to_owned(),
+        node: node_name(1),
+        member: ME,
+        address: String::new(),
+        api: String::new(),
+        peer: String::new(),
+        zone: None,
+        key: None,
+        watched: false,
+        settings: Settings::default(),
+        token: None,
+        version: None,
+    };
+    let mut commands = vec![
+        Command::FormCluster(founder),
+        Command::JoinCluster(joiner(2, Digest::of(b"guessed"))),
+        Command::ChangeSettings(ChangeSettings {
+            url_allow: Some(vec![
+                "https://ok.example/".to_owned(),
+                "https://".to_owned(),
+            ]),
+            voters_max: Some(3),
+            ..ChangeSettings::default()
+        }),
+        Command::ChangeSettings(ChangeSettings {
+            url_allow: Some(vec!["nonsense".to_owned()]),
+            ..ChangeSettings::default()
+        }),
+    ];
+    commands.extend([true, false].map(|done| Command::CloseMembership(CloseMembership { done })));
+    commands.push(Command::StartCaRotation(StartCaRotation {
+        certificate_pem: String::new(),
+        authority: Digest::of(b"new"),
+    }));
+    for to in [None, Some(0), Some(1), Some(2)] {
+        commands.push(Command::RaiseVersion(RaiseVersion {
+            to: to.map(version::Cluster),
+            supported: BTreeMap::new(),
+        }));
+    }
+    for node in nodes() {
+        let changes = [
+            Change::Promote { node: node.clone() },
+            Change::Demote { node: node.clone() },
+            Change::Remove {
+                node: node.clone(),
+                reachable: true,
+            },
+            Change::Remove {
+                node,
+                reachable: false,
+            },
+        ];
+        commands.extend(changes.map(|change| Command::OpenMembership(OpenMembership { change })));
+    }
+    let member = MemberId(9);
+    let change = Change::Add { member };
+    commands.push(Command::OpenMembership(OpenMembership { change }));
+    commands
+}
+
+/// Commands for state snapshots, restores, approvals, scopes, holds and other shared cluster state.
+pub fn shared_state_commands() -> Vec<Command> {
+    let mut commands = Vec::new();
+    let snapshot = SnapshotId(1);
+    commands.extend([
+        Command::ProposeSnapshot(ProposeSnapshot {
+            epoch: None,
+            expected: None,
+            databases: Default::default(),
+        }),
+        Command::ApproveSnapshot(ApproveSnapshot {
+            snapshot,
+            node: node_name(1),
+            found: Digest::of(b"records"),
+            signed: None,
+        }),
+        Command::AbortSnapshot(AbortSnapshot { snapshot }),
+        Command::RestoreState(RestoreState {
+            cluster: "lost".to_owned(),
+            epoch: 1,
+            rows: Vec::new(),
+        }),
+        Command::ReplaceAdmin(ReplaceAdmin {
+            old: "x".to_owned(),
+            new: "y".to_owned(),
+            signatures: Vec::new(),
+            at_epoch: None,
+        }),
+        Command::AdvanceEpoch(AdvanceEpoch { from: 9_999 }),
+        Command::PruneJournal(PruneJournal {
+            chain: Digest::of(b"nothing"),
+        }),
+        Command::PutScope(PutScope {
+            scope: Scope {
+                name: node_name(2),
+                nodes: [node_name(2)].into(),
+                approvers: ["nobody".to_owned()].into(),
+                rollback: None,
+            },
+        }),
+        Command::DropScope(DropScope { name: node_name(2) }),
+        Command::RecordUpload(RecordUpload {
+            release: spec(None, Strategy::default()).release.unwrap(),
+        }),
+        Command::HoldRolls(HoldRolls { ttl_ms: 1 }),
+        Command::ReleaseHold(ReleaseHold {
+            all: false,
+            of: None,
+        }),
+        Command::UndrainNode(UndrainNode {
+            node: node_name(2),
+            after_ms: 0,
+        }),
+        Command::InvalidateCache(InvalidateCache {
+            keys: vec!["row".to_owned()],
+            epoch: 1,
+        }),
+    ]);
+    commands.extend(PLANS.map(|plan| {
+        Command::ApprovePlan(ApprovePlan {
+            plan,
+            revision: 1,
+            signature: vec![1, 2, 3].into(),
+        })
+    }));
+    commands
+}

@@ -1,0 +1,98 @@
+//! Rejection cases for the operator-managed state (`records`): state snapshots, restores, journal
+//! pruning and replacing an administrator. `main.rs` runs them over HTTP.
+
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::ids::SnapshotId;
+use aegis_updates_core::base::limits::SNAPSHOTS_WAITING_MAX;
+use aegis_updates_core::state_machine::commands::{AbortSnapshot, Command, ProposeSnapshot};
+use aegis_updates_testbed::in_process::fixtures::token;
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use serde_json::json;
+
+use crate::client_rejections::{ApiRequest, Case, plan_request};
+
+/// A cluster with a proposed state snapshot. No member approves it, so the write fence, which
+/// blocks changes during a snapshot, stays in place.
+async fn fenced() -> Rig {
+    let rig = Rig::with_nodes(3).await;
+    propose(&rig).await;
+    rig
+}
+
+async fn propose(rig: &Rig) {
+    let propose = ProposeSnapshot {
+        epoch: None,
+        expected: None,
+        databases: Default::default(),
+    };
+    rig.must_apply(ME, Command::ProposeSnapshot(propose)).await;
+}
+
+pub async fn writer_fenced() -> Case {
+    (fenced().await, plan_request(json!({})))
+}
+
+/// Builds a restore request that contains one row with this key.
+fn restore(key: &str) -> ApiRequest {
+    let row = json!({ "key": key, "value": "AAAA" });
+    let body = json!({ "cluster": "lost", "epoch": 1, "rows": [row] });
+    ApiRequest::post("/records", body)
+}
+
+pub async fn not_new() -> Case {
+    let rig = Rig::with_nodes(1).await;
+    propose(&rig).await;
+    let abort = AbortSnapshot {
+        snapshot: SnapshotId(1),
+    };
+    rig.must_apply(ME, Command::AbortSnapshot(abort)).await;
+    (rig, restore("settings"))
+}
+
+pub async fn no_records() -> Case {
+    (Rig::with_nodes(1).await, restore("nothing/known"))
+}
+
+pub async fn not_exported() -> Case {
+    let body = json!({ "chain": "0".repeat(64) });
+    (
+        Rig::with_nodes(1).await,
+        ApiRequest::post("/journal/prune", body),
+    )
+}
+
+pub async fn unknown_snapshot() -> Case {
+    (fenced().await, ApiRequest::delete("/snapshots/s-9"))
+}
+
+pub async fn old_epoch() -> Case {
+    let body = json!({ "epoch": 1 });
+    (fenced().await, ApiRequest::post("/snapshots", body))
+}
+
+pub async fn too_many_snapshots() -> Case {
+    let rig = fenced().await;
+    for _ in 1..SNAPSHOTS_WAITING_MAX {
+        propose(&rig).await;
+    }
+    (rig, ApiRequest::post("/snapshots", json!({})))
+}
+
+fn replace(new: &str) -> ApiRequest {
+    let body = json!({ "old": "one", "new": new, "signatures": [] });
+    ApiRequest::post("/admins/replacements", body)
+}
+
+pub async fn no_admin() -> Case {
+    (Rig::with_nodes(1).await, replace("nobody"))
+}
+
+pub async fn too_few_signatures() -> Case {
+    let rig = Rig::with_nodes(1).await;
+    for name in ["one", "other"] {
+        let admin = token(name, name, Permission::Role(Role::Admin));
+        rig.must_apply(ME, admin).await;
+    }
+    (rig, replace("other"))
+}

@@ -1,0 +1,203 @@
+//! Builds the cluster of a chaos round: the first host forms it, and the others join through any
+//! member.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::base::version::Supported;
+use aegis_updates_core::state_machine::commands::{
+    Command, CreateToken, FormCluster, JoinCluster, Settings,
+};
+use aegis_updates_raft::application::Node as RaftNode;
+use aegis_updates_raft::network::{JOIN, request_join};
+use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint};
+use aegis_updates_server::control::member_service::MemberService;
+use aegis_updates_server::control::peers::wire;
+use aegis_updates_server::control::peers::wire::{Admitted, JoinRequest, JoinResponse};
+use aegis_updates_server::control::service::Service;
+use hyper::body::Bytes;
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{ChaosCluster, MemberEntry, REQUEST_TIMEOUT};
+use super::daemon::MemberHost;
+use super::member::Life;
+use super::platform::{empty_dir, free_address};
+use super::round::SETTLE_TIMEOUT;
+use crate::support::{CLUSTER, WAIT_TIMEOUT, admin_call, wall_now};
+
+impl ChaosCluster {
+    /// Starts the first member and forms the cluster.
+    pub async fn start_founder(self: Arc<Self>) {
+        let (name, address) = self.new_host().await;
+        let request = Request::create().unwrap();
+        let host = [address.ip().to_string()];
+        let issued = self
+            .authority
+            .issue(&request.csr_pem, CLUSTER, 1, &host, wall_now());
+        let credentials = Credentials {
+            authority_pem: self.authority.certificate_pem.clone(),
+            certificate_pem: issued.unwrap(),
+            key_pem: request.key_pem,
+        };
+        let id = MemberId(1);
+        let authority = Some(self.authority.clone());
+        let form_command = self.form_command(&name, id, address);
+        self.clone()
+            .start_member(name.clone(), id, address, credentials, authority)
+            .await;
+        let seat = RaftNode {
+            name: name.to_string(),
+            peer_addr: address.to_string(),
+            key: None,
+        };
+        self.call_with_timeout(WAIT_TIMEOUT, &name, async move |member_service| {
+            let replica = member_service.replica();
+            replica.member().init(seat).await.unwrap();
+            let form = replica.member_request(Command::FormCluster(form_command));
+            while replica.state().head.cluster.is_none() {
+                // This fails until the member has elected itself.
+                let _ = replica.submit(form.clone()).await;
+            }
+        })
+        .await
+        .expect("the cluster is formed");
+    }
+
+    fn form_command(&self, name: &NodeName, id: MemberId, address: SocketAddr) -> FormCluster {
+        FormCluster {
+            cluster: CLUSTER.to_owned(),
+            node: name.clone(),
+            member: id,
+            address: format!("http://{name}:1"),
+            api: String::new(),
+            peer: address.to_string(),
+            zone: None,
+            key: None,
+            watched: false,
+            settings: Settings {
+                quorum_loss_grace_ms: self.config.grace_ms,
+                url_allow: vec!["https://".to_owned()],
+                ..Settings::default()
+            },
+            token: None,
+            version: None,
+        }
+    }
+
+    /// Adds a new host, which retries its join through random members until it is admitted.
+    pub async fn join(self: Arc<Self>) -> NodeName {
+        let (name, address) = self.new_host().await;
+        let secret = Digest::of(format!("ticket of {name}").as_bytes());
+        let token = Command::CreateToken(CreateToken {
+            id: format!("join-{name}"),
+            hash: Digest::of(secret.as_bytes()),
+            grants: Permission::Join,
+            ttl_ms: 600_000,
+            key: None,
+        });
+        let request = Request::create().unwrap();
+        let join_request = JoinRequest {
+            owned_by: None,
+            joiner: JoinCluster {
+                token: Digest::of(secret.as_bytes()),
+                nonce: Digest::of(format!("nonce of {name}").as_bytes()),
+                node: name.clone(),
+                address: format!("http://{name}:1"),
+                api: String::new(),
+                peer: address.to_string(),
+                zone: None,
+                key: None,
+                watched: false,
+            },
+            csr_pem: request.csr_pem,
+            supports: Some(Supported::OURS),
+        };
+        let began = Instant::now();
+        let admitted = loop {
+            assert!(
+                began.elapsed() < SETTLE_TIMEOUT,
+                "no member admitted {name}"
+            );
+            let contact = self.pick_member();
+            let call = admin_call(token.clone());
+            // Ignore the result, because the command is rejected if the token already exists.
+            let put = async move |member_service: Arc<MemberService>| {
+                drop(member_service.submit(call).await)
+            };
+            self.call(&contact, put).await;
+            match self.request_join(&contact, &join_request).await {
+                Some(admitted) => break admitted,
+                None => sleep(Duration::from_millis(200)).await,
+            }
+        };
+        let credentials = Credentials {
+            authority_pem: admitted.authority_pem,
+            certificate_pem: admitted.certificate_pem,
+            key_pem: request.key_pem,
+        };
+        let id = admitted.member;
+        self.start_member(name.clone(), id, address, credentials, None)
+            .await;
+        name
+    }
+
+    async fn request_join(
+        &self,
+        contact: &NodeName,
+        join_request: &JoinRequest,
+    ) -> Option<Admitted> {
+        let address = {
+            let seats = self.members.lock().unwrap();
+            seats.get(contact)?.host.address.to_string()
+        };
+        let body = Bytes::from(wire::encode(join_request).ok()?);
+        let request = http::Request::post(JOIN).body(body).ok()?;
+        let ours = fingerprint(&self.authority.certificate_pem).ok()?;
+        let response = request_join(&address, ours, request, REQUEST_TIMEOUT)
+            .await
+            .ok()?;
+        match wire::decode(response.body()).ok()? {
+            JoinResponse::Admitted(admitted) => Some(admitted),
+            _ => None,
+        }
+    }
+
+    async fn new_host(&self) -> (NodeName, SocketAddr) {
+        let number = self.next_number();
+        let name: NodeName = format!("node-{number}").parse().unwrap();
+        let address = free_address(number).await;
+        let place = usize::try_from(number).unwrap();
+        self.fleet.with(|hosts| hosts.add(&name, place));
+        (name, address)
+    }
+
+    /// Starts a member's daemon in an empty directory and adds it to `members`.
+    async fn start_member(
+        self: Arc<Self>,
+        name: NodeName,
+        id: MemberId,
+        address: SocketAddr,
+        credentials: Credentials,
+        authority: Option<Authority>,
+    ) {
+        let place = Arc::new(MemberHost {
+            name: name.clone(),
+            id,
+            address,
+            dir: empty_dir(),
+            credentials,
+            authority,
+        });
+        let life = Life::begin(place.clone(), self.clone()).await;
+        let seat = MemberEntry {
+            host: place,
+            daemon: Some(life),
+            has_fault: false,
+        };
+        self.members.lock().unwrap().insert(name, seat);
+    }
+}

@@ -1,0 +1,228 @@
+//! Wraps the real state machine to check invariants as entries are applied. The members' state
+//! digests are compared (I14), and each entry is checked once, when the first member applies it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{Generation, MemberId, NodeName};
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::journal::record::Record;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::invariants::check;
+use aegis_updates_core::state_machine::persistence;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_host::boot_clock::now_ms;
+use aegis_updates_raft::application::{
+    Application, Applied, Column, EntryContext, RestoreError, Row, StoredRow,
+};
+use aegis_updates_server::control::machine::{PublishedState, StateMachine};
+use aegis_updates_testbed::rules;
+use aegis_updates_testbed::rules::journal_state::JournalState;
+use aegis_updates_testbed::rules::{at_most_once, plan_outcome, state_digest};
+
+use super::checks::quorum_loss::CommitGaps;
+use super::coverage::Coverage;
+use super::history::History;
+use super::model_hosts::Fleet;
+
+/// A digest covers the whole state, so it is computed only once per this many entries.
+const DIGEST_EVERY: u64 = 4;
+
+/// One member's state machine, which reports every applied entry to the `LogChecker`.
+pub struct CheckedMachine {
+    pub inner: StateMachine,
+    pub published: Arc<PublishedState>,
+    pub me: MemberId,
+    pub checker: Arc<LogChecker>,
+    pub restored: bool,
+}
+
+/// Checks the entries that the members of one round apply, and collects violations.
+pub struct LogChecker {
+    known: Mutex<CheckerState>,
+    fleet: Arc<Fleet>,
+    coverage: Arc<Coverage>,
+    /// The member, log index and time of every applied entry.
+    trace: Mutex<Vec<(MemberId, u64, u64)>>,
+}
+
+#[derive(Default)]
+struct CheckerState {
+    digests: BTreeMap<u64, Digest>,
+    newest: u64,
+    commit_gaps: CommitGaps,
+    generations: BTreeMap<NodeName, Generation>,
+    /// The state that the trace rules derive from the journal.
+    standing: JournalState,
+    violations: Vec<String>,
+}
+
+impl Application for CheckedMachine {
+    fn apply(&mut self, entry: &EntryContext, payload: &[u8]) -> Applied {
+        let applied = self.inner.apply(entry, payload);
+        let rows = applied.rows.iter();
+        let facts = rows.filter(|row| row.column == Column::Journal);
+        let facts: Vec<Record> = facts
+            .filter_map(|row| serde_json::from_slice(row.value.as_deref()?).ok())
+            .collect();
+        let state = self.published.state();
+        self.checker
+            .record_applied(self.me, entry.index, &state, &facts);
+        applied
+    }
+
+    fn take_rows(&mut self) -> Vec<Row> {
+        self.inner.take_rows()
+    }
+
+    fn caught_up(&mut self) {
+        self.inner.caught_up();
+    }
+
+    fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {
+        self.inner.restore(rows)?;
+        if std::mem::replace(&mut self.restored, true) {
+            self.checker.coverage.count("image");
+        }
+        let state = self.published.state();
+        self.checker.compare(self.me, &state);
+        Ok(())
+    }
+}
+
+impl LogChecker {
+    pub fn new(strategy: Strategy, fleet: Arc<Fleet>, coverage: Arc<Coverage>) -> Self {
+        let known = CheckerState {
+            standing: JournalState::new(strategy),
+            ..CheckerState::default()
+        };
+        Self {
+            known: Mutex::new(known),
+            fleet,
+            coverage,
+            trace: Mutex::default(),
+        }
+    }
+
+    pub fn report_violation(&self, what: String) {
+        self.known.lock().unwrap().violations.push(what);
+    }
+
+    pub fn take_violations(&self) -> Vec<String> {
+        std::mem::take(&mut self.known.lock().unwrap().violations)
+    }
+
+    /// Returns a digest of the whole run: when each member applied each entry, the resulting
+    /// states, and the client history.
+    pub fn trace(&self, history: &History) -> Digest {
+        let applied = self.trace.lock().unwrap();
+        let known = self.known.lock().unwrap();
+        let all = format!("{applied:?} {:?} {}", known.digests, history.trace());
+        Digest::of(all.as_bytes())
+    }
+
+    fn record_applied(&self, me: MemberId, index: u64, state: &State, facts: &[Record]) {
+        self.trace.lock().unwrap().push((me, index, now_ms()));
+        if index.is_multiple_of(DIGEST_EVERY) {
+            self.compare(me, state);
+        }
+        let mut known = self.known.lock().unwrap();
+        if index <= known.newest {
+            return;
+        }
+        known.newest = index;
+        known.commit_gaps.record_commit(now_ms());
+        for violation in check(state) {
+            known
+                .violations
+                .push(format!("check at {index}: {violation:?}"));
+        }
+        let generations = state
+            .nodes
+            .iter()
+            .map(|(name, node)| (name, node.generation));
+        if let Err(detail) =
+            at_most_once::check_generations_increase(&mut known.generations, generations)
+        {
+            known.violations.push(format!("I8: {detail}"));
+        }
+        for record in facts {
+            tracing::debug!(index, fact = ?record.fact, "written");
+            if let Some((which, detail)) =
+                rules::first_violation(&known.standing, record.term, &record.fact)
+            {
+                known
+                    .violations
+                    .push(format!("{which}: {detail} (entry {index})"));
+            }
+            known.standing.apply(record.term, &record.fact);
+            self.check_fact(&mut known, state, &record.fact);
+        }
+    }
+
+    fn check_fact(&self, known: &mut CheckerState, state: &State, fact: &Fact) {
+        match fact {
+            Fact::PlanStatus { plan, to, .. } => {
+                self.coverage.count(to);
+                let plan = state.plans.get(plan);
+                if let Some(Err(detail)) =
+                    plan.map(|plan| plan_outcome::check_plan_outcome(state, plan))
+                {
+                    known.violations.push(format!("I10: {detail}"));
+                }
+            }
+            Fact::QuorumLost { cause, .. } if cause.contains("voters") => {
+                let cluster = state.head.cluster.as_ref();
+                let grace = cluster.map_or(0, |known| known.settings.quorum_loss_grace_ms);
+                self.coverage.count("quorum_lost");
+                if let Err(detail) = known.commit_gaps.check_quorum_loss(grace) {
+                    known.violations.push(format!("I22: {detail}: {cause}"));
+                }
+            }
+            Fact::NodeRemoved { node } => self.fleet.with(|hosts| hosts.mark_removed(node)),
+            Fact::Alarm { detail } => known.violations.push(format!("alarm: {detail}")),
+            Fact::ActedIsolated { .. } => self.coverage.count("acted_alone"),
+            Fact::ExternalChange { detail, .. } => {
+                known
+                    .violations
+                    .push(format!("unexpected external change: {detail}"));
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks `state` against the first digest seen at its log index. Clients also call this,
+    /// because a read must return a state that the log produced.
+    pub fn compare(&self, member: MemberId, state: &State) {
+        let index = state.head.applied;
+        // A new store reports index 0 without having applied that entry.
+        if index == 0 {
+            return;
+        }
+        let digest = match persistence::digest(state) {
+            Ok(digest) => digest,
+            Err(error) => return self.report_violation(format!("I14: member {member}: {error}")),
+        };
+        let mut known = self.known.lock().unwrap();
+        let first = *known.digests.entry(index).or_insert(digest);
+        let place = usize::try_from(index).unwrap_or(usize::MAX);
+        if let Err(detail) = state_digest::check_digests_match(member, place, first, digest) {
+            known.violations.push(format!("I14: {detail}"));
+        }
+    }
+}
+
+#[test]
+fn detects_diverging_member_state() {
+    let fleet = Arc::new(Fleet::new(Default::default(), Digest::of(b"old"), 1));
+    let watch = LogChecker::new(Strategy::default(), fleet, Arc::default());
+    let mut state = State::default();
+    state.head.applied = 4;
+    watch.compare(MemberId(1), &state);
+    watch.compare(MemberId(2), &state);
+    assert_eq!(watch.take_violations(), Vec::<String>::new());
+    state.head.next_plan = 9;
+    watch.compare(MemberId(3), &state);
+    assert_eq!(watch.take_violations().len(), 1);
+}

@@ -1,0 +1,194 @@
+//! The shared state of one chaos round: the members, the network, the model databases and the
+//! checkers. Other modules form the cluster, inject faults and run the clients.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_raft::pki::Authority;
+use aegis_updates_server::control::member_service::MemberService;
+use aegis_updates_server::control::reconciler::Probe;
+use aegis_updates_server::control::service::Service;
+use aegis_updates_testbed::simulation::random::Random;
+use aegis_updates_testbed::simulation::world::host::{Behaviour, Catalog, Release};
+use tokio::time::timeout;
+
+use super::checked_machine::LogChecker;
+use super::coverage::Coverage;
+use super::daemon::MemberHost;
+use super::history::History;
+use super::member::Life;
+use super::model_hosts::Fleet;
+use super::network::FaultyNetwork;
+use super::round_config::RoundConfig;
+use crate::support::{CLUSTER, eventually, wall_now};
+
+/// Longer than any response takes from a member that is not frozen.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub struct ChaosCluster {
+    pub config: RoundConfig,
+    pub network: Arc<FaultyNetwork>,
+    pub fleet: Arc<Fleet>,
+    pub checker: Arc<LogChecker>,
+    pub coverage: Arc<Coverage>,
+    pub history: History,
+    pub members: Mutex<BTreeMap<NodeName, MemberEntry>>,
+    /// Daemons that exited because their disk stalled. `supervise` restarts them.
+    pub stalled: Mutex<Vec<NodeName>>,
+    random: Mutex<Random>,
+    pub authority: Authority,
+    numbers: AtomicU64,
+}
+
+/// A member's host and its daemon, which is `None` while it is dead.
+pub struct MemberEntry {
+    pub host: Arc<MemberHost>,
+    pub daemon: Option<Life>,
+    /// Whether a fault injector is currently killing or freezing the member.
+    pub has_fault: bool,
+}
+
+impl ChaosCluster {
+    /// Forms the cluster and waits until every member is a voter.
+    pub async fn form(seed: u64, setting: RoundConfig, coverage: Arc<Coverage>) -> Arc<Self> {
+        let mut random = Random::new(seed);
+        let old = Digest::of(b"1.0.0");
+        let release = Release {
+            binary: aegis_updates_core::plans::spec::Binary {
+                version: "1.0.0".to_owned(),
+                digest: old,
+            },
+            data_format: 0,
+            default_behaviour: Behaviour::Good,
+            overrides: BTreeMap::new(),
+        };
+        let allowed = setting.strategy.max_unavailable as usize;
+        let fleet = Arc::new(Fleet::new(Catalog::from([(old, release)]), old, allowed));
+        let watch = LogChecker::new(setting.strategy.clone(), fleet.clone(), coverage.clone());
+        let world = Arc::new(Self {
+            network: Arc::new(FaultyNetwork::new(random.split(), coverage.clone())),
+            checker: Arc::new(watch),
+            fleet,
+            coverage,
+            history: History::default(),
+            members: Mutex::default(),
+            stalled: Mutex::default(),
+            random: Mutex::new(random),
+            authority: Authority::create(CLUSTER, wall_now()).unwrap(),
+            numbers: AtomicU64::new(1),
+            config: setting,
+        });
+        world.clone().start_founder().await;
+        for _ in 1..world.config.members {
+            world.clone().join().await;
+        }
+        let members = world.config.members;
+        eventually("all vote", async || {
+            let seats = world.members.lock().unwrap();
+            seats
+                .values()
+                .filter_map(|seat| seat.daemon.as_ref())
+                .all(|life| {
+                    let seen = life.member_service.consensus();
+                    seen.voters.len() == members && !seen.changing
+                })
+        })
+        .await;
+        world
+    }
+
+    pub fn random(&self) -> Random {
+        self.random.lock().unwrap().split()
+    }
+
+    /// Returns a number that is unique within the round.
+    pub fn next_number(&self) -> u64 {
+        self.numbers.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Picks a random member, preferring those whose daemon is running.
+    pub fn pick_member(&self) -> NodeName {
+        let seats = self.members.lock().unwrap();
+        let living = seats.iter().filter(|(_, seat)| seat.daemon.is_some());
+        let mut names: Vec<NodeName> = living.map(|(name, _)| name.clone()).collect();
+        if names.is_empty() {
+            names.extend(seats.keys().cloned());
+        }
+        drop(seats);
+        let mut random = self.random.lock().unwrap();
+        random
+            .pick(&names)
+            .cloned()
+            .expect("the cluster has a member")
+    }
+
+    /// Runs a request on a member's runtime, with a client's timeout. Returns `None` if the member
+    /// is dead, dies or does not respond. The request may still take effect in that case.
+    pub async fn call<T: Send + 'static, F>(
+        &self,
+        name: &NodeName,
+        request: impl FnOnce(Arc<MemberService>) -> F,
+    ) -> Option<T>
+    where
+        F: Future<Output = T> + Send + 'static,
+    {
+        self.call_with_timeout(REQUEST_TIMEOUT, name, request).await
+    }
+
+    pub async fn call_with_timeout<T: Send + 'static, F>(
+        &self,
+        within: Duration,
+        name: &NodeName,
+        request: impl FnOnce(Arc<MemberService>) -> F,
+    ) -> Option<T>
+    where
+        F: Future<Output = T> + Send + 'static,
+    {
+        let task = {
+            let seats = self.members.lock().unwrap();
+            let life = seats.get(name)?.daemon.as_ref()?;
+            life.handle().spawn(request(life.member_service.clone()))
+        };
+        timeout(within, task).await.ok()?.ok()
+    }
+
+    /// Returns the applied state of every running member.
+    pub fn states(&self) -> Vec<(MemberId, Arc<State>)> {
+        let seats = self.members.lock().unwrap();
+        let lives = seats.values().filter_map(|seat| {
+            let life = seat.daemon.as_ref()?;
+            Some((seat.host.id, life.published.state()))
+        });
+        lives.collect()
+    }
+
+    /// Formats each member's view of the Raft group for a failure message.
+    pub fn describe_members(&self) -> String {
+        let seats = self.members.lock().unwrap();
+        let told = seats.values().filter_map(|seat| {
+            let view = seat.daemon.as_ref()?.member_service.replica().consensus();
+            Some(format!("{}: {view:?}", seat.host.id))
+        });
+        told.collect::<Vec<_>>().join("\n")
+    }
+
+    /// Returns the probe with which the leader checks the database of an unreachable host.
+    pub fn probe(&self) -> Probe {
+        let fleet = self.fleet.clone();
+        Arc::new(move |address| {
+            let serves = fleet.with(|hosts| {
+                let now = aegis_updates_host::boot_clock::now_ms();
+                let mut all = hosts.all.iter();
+                all.any(|(name, one)| {
+                    address == format!("http://{name}:1") && one.host.is_healthy(now)
+                })
+            });
+            Box::pin(async move { serves })
+        })
+    }
+}

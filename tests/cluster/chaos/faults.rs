@@ -1,0 +1,249 @@
+//! Injects random faults into the members, the network and the databases while plans run. The
+//! injector that starts a fault also ends it, at the latest when the round's fault phase is over.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::state_machine::commands::{Command, PausePlan};
+use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_host::boot_clock::now_ms;
+use aegis_updates_server::control::service::Service;
+use aegis_updates_testbed::simulation::random::Random;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::cluster::ChaosCluster;
+use super::member::Life;
+use super::network::FaultRates;
+use super::platform;
+use crate::support::admin_call;
+
+/// How long the supervisor takes to notice that a daemon has exited.
+const SUPERVISOR_DELAY: Duration = Duration::from_millis(100);
+
+pub struct FaultInjector {
+    pub cluster: Arc<ChaosCluster>,
+    pub random: Random,
+    pub stop: watch::Receiver<bool>,
+    /// Whether this injector may still add and remove a member. Only one injector does so, once per
+    /// round.
+    pub changes_membership: bool,
+    /// The minimum and maximum delay between two faults, in milliseconds.
+    pub pace: (u64, u64),
+}
+
+impl FaultInjector {
+    pub async fn run(mut self) {
+        if self.changes_membership && self.random.percent(40) {
+            self.replace_member().await;
+        }
+        while !self.is_over() {
+            let (least, most) = self.pace;
+            let pause = self.random.between(least, most);
+            sleep(Duration::from_millis(pause)).await;
+            match self.random.between(0, 99) {
+                0..=21 => self.kill().await,
+                22..=37 => self.freeze().await,
+                38..=60 => self.partition().await,
+                61..=76 => self.degrade_network().await,
+                77..=84 => self.transfer().await,
+                85..=88 => self.make_database_unhealthy(),
+                89..=92 => self.crash_database(),
+                93..=94 => self.take_origin_down(),
+                _ if self.changes_membership => self.replace_member().await,
+                _ => {}
+            }
+        }
+    }
+
+    pub fn is_over(&self) -> bool {
+        *self.stop.borrow()
+    }
+
+    /// Sleeps for a random number of milliseconds in the range, or until the fault phase ends.
+    pub async fn sleep_random(&mut self, least: u64, most: u64) {
+        let ms = self.random.between(least, most);
+        tokio::select! {
+            () = sleep(Duration::from_millis(ms)) => {}
+            _ = self.stop.wait_for(|over| *over) => {}
+        }
+    }
+
+    /// Picks and reserves a member that no other fault is affecting.
+    fn reserve_member(&mut self) -> Option<NodeName> {
+        let mut seats = self.cluster.members.lock().unwrap();
+        let free = seats.iter().filter(|(_, seat)| !seat.has_fault);
+        let free: Vec<NodeName> = free.map(|(name, _)| name.clone()).collect();
+        let name = self.random.pick(&free)?.clone();
+        seats.get_mut(&name)?.has_fault = true;
+        Some(name)
+    }
+
+    pub fn release_member(&self, name: &NodeName) {
+        let mut seats = self.cluster.members.lock().unwrap();
+        if let Some(seat) = seats.get_mut(name) {
+            seat.has_fault = false;
+        }
+    }
+
+    async fn kill(&mut self) {
+        let Some(name) = self.reserve_member() else {
+            return;
+        };
+        let world = self.cluster.clone();
+        let dead = async {
+            world.coverage.count("kill");
+            let most = if self.random.percent(20) {
+                6_000
+            } else {
+                2_000
+            };
+            self.sleep_random(50, most).await;
+        };
+        restart(&world, &name, dead).await;
+        self.release_member(&name);
+    }
+
+    async fn freeze(&mut self) {
+        let Some(name) = self.reserve_member() else {
+            return;
+        };
+        self.with_daemon(&name, Life::freeze);
+        self.cluster.coverage.count(platform::STILL);
+        // Sometimes freeze for longer than a permit's lease.
+        let (least, most) = if self.random.percent(25) {
+            (4_200, 7_000)
+        } else {
+            (200, 2_500)
+        };
+        self.sleep_random(least, most).await;
+        self.with_daemon(&name, Life::thaw);
+        self.release_member(&name);
+    }
+
+    fn with_daemon(&self, name: &NodeName, act: impl FnOnce(&Life)) {
+        let seats = self.cluster.members.lock().unwrap();
+        if let Some(life) = seats.get(name).and_then(|seat| seat.daemon.as_ref()) {
+            act(life);
+        }
+    }
+
+    async fn partition(&mut self) {
+        let ids: Vec<u64> = {
+            let seats = self.cluster.members.lock().unwrap();
+            seats.values().map(|seat| seat.host.id.0).collect()
+        };
+        let Some(one) = self.random.pick(&ids).copied() else {
+            return;
+        };
+        let others: Vec<u64> = ids.iter().copied().filter(|id| *id != one).collect();
+        let Some(other) = self.random.pick(&others).copied() else {
+            return;
+        };
+        let (what, ways): (_, BTreeSet<(u64, u64)>) = match self.random.between(0, 3) {
+            0 => ("cut_one_way", others.iter().map(|id| (*id, one)).collect()),
+            1 => ("cut_one_way", others.iter().map(|id| (one, *id)).collect()),
+            2 => ("cut_partial", [(one, other), (other, one)].into()),
+            _ => {
+                let there = others.iter().map(|id| (*id, one));
+                let back = others.iter().map(|id| (one, *id));
+                ("cut_two_ways", there.chain(back).collect())
+            }
+        };
+        self.cluster.coverage.count(what);
+        self.cluster.network.cut(ways, self.random.percent(30));
+        let most = if self.random.percent(10) {
+            8_000
+        } else {
+            3_000
+        };
+        self.sleep_random(200, most).await;
+        self.cluster.network.heal();
+    }
+
+    async fn degrade_network(&mut self) {
+        let upto = |random: &mut Random, most| random.between(0, most);
+        self.cluster.network.set_rates(FaultRates {
+            dropped: upto(&mut self.random, 20),
+            delayed: upto(&mut self.random, 30),
+            duplicated: upto(&mut self.random, 30),
+            reordered: upto(&mut self.random, 10),
+        });
+        self.sleep_random(500, 3_000).await;
+        self.cluster.network.set_rates(FaultRates::default());
+    }
+
+    async fn transfer(&mut self) {
+        let to = self.cluster.pick_member();
+        let actor = admin_call(Command::PausePlan(PausePlan {
+            plan: aegis_updates_core::base::ids::PlanId(0),
+        }))
+        .actor;
+        let target = self.cluster.pick_member();
+        let moved = self.cluster.call(&target, async move |member_service| {
+            member_service.transfer_leader(actor, None, to).await
+        });
+        if moved.await == Some(Ok(Reply::Done)) {
+            self.cluster.coverage.count("transfer");
+        }
+    }
+
+    fn make_database_unhealthy(&mut self) {
+        let (name, lasts) = (self.cluster.pick_member(), self.random.between(300, 4_000));
+        self.cluster.coverage.count("database_sick");
+        self.cluster.fleet.with(|hosts| {
+            if let Some(process) = &mut hosts.host_mut(&name).host.process {
+                process.unhealthy_until_ms = now_ms() + lasts;
+            }
+        });
+    }
+
+    fn crash_database(&mut self) {
+        let name = self.cluster.pick_member();
+        self.cluster.coverage.count("database_dies");
+        self.cluster.fleet.with(|hosts| {
+            let one = hosts.host_mut(&name);
+            if one.host.process.is_some() {
+                one.ends_at_ms = Some(now_ms());
+            }
+        });
+    }
+
+    fn take_origin_down(&mut self) {
+        let lasts = self.random.between(500, 3_000);
+        self.cluster.coverage.count("origin_down");
+        self.cluster.fleet.with(|hosts| {
+            hosts.origin_down_until_ms = now_ms() + lasts;
+        });
+    }
+}
+
+/// Restarts daemons that exited because their disk stalled, as a service manager would.
+pub async fn supervise(world: Arc<ChaosCluster>) {
+    loop {
+        sleep(SUPERVISOR_DELAY).await;
+        let stalled = std::mem::take(&mut *world.stalled.lock().unwrap());
+        for name in stalled {
+            restart(&world, &name, sleep(SUPERVISOR_DELAY)).await;
+        }
+    }
+}
+
+/// Kills a running daemon, awaits `dead`, and starts the daemon again.
+pub async fn restart(world: &Arc<ChaosCluster>, name: &NodeName, dead: impl Future<Output = ()>) {
+    let taken = {
+        let mut seats = world.members.lock().unwrap();
+        let seat = seats.get_mut(name);
+        seat.and_then(|seat| Some((seat.host.clone(), seat.daemon.take()?)))
+    };
+    let Some((place, life)) = taken else { return };
+    life.kill().await;
+    dead.await;
+    let life = Life::begin(place, world.clone()).await;
+    let mut seats = world.members.lock().unwrap();
+    if let Some(seat) = seats.get_mut(name) {
+        seat.daemon = Some(life);
+    }
+}

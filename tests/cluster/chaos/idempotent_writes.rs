@@ -1,0 +1,95 @@
+//! Client writes that test durability and idempotency. Each creates a token with a unique name,
+//! which is also its idempotency key.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_core::state_machine::submission::RequestKey;
+use aegis_updates_server::control::peers::wire::CommittedWrite;
+use aegis_updates_server::control::service::{WriteError, WriteRequest};
+
+use super::checks::durability::WriteOutcome;
+use super::clients::Client;
+use crate::support::{admin_call, create_token};
+
+/// The maximum number of attempts for a write whose outcome is unknown.
+const TRIES: usize = 3;
+
+impl Client {
+    /// Writes a token, retrying with the same key while the outcome is unknown. Sometimes repeats
+    /// an acknowledged write, which must return the same reply.
+    pub async fn write_token(&mut self) {
+        self.tokens_written += 1;
+        let name = format!("trace-{}-{}", self.number, self.tokens_written);
+        let began_ns = self.cluster.history.now_ns();
+        let answer = match self.write_with_retries(&name, create_token(&name)).await {
+            Ok(answer) => {
+                self.cluster
+                    .history
+                    .record_index(&name, began_ns, answer.index);
+                if self.random.percent(30) {
+                    self.check_repeat(&name, &answer).await;
+                }
+                WriteOutcome::Acknowledged
+            }
+            Err(WriteError::OutcomeUnknown) => WriteOutcome::Unknown,
+            Err(_) => WriteOutcome::Never,
+        };
+        self.cluster.history.record_token(name, answer);
+    }
+
+    async fn check_repeat(&self, name: &str, first: &CommittedWrite) {
+        let now = match self.write(Some(name), create_token(name)).await {
+            Ok(again) => Ok(again.reply),
+            Err(WriteError::Refused(refusal)) => Err(refusal),
+            Err(WriteError::NotWritten(_) | WriteError::OutcomeUnknown) => return,
+        };
+        let then = &first.reply;
+        if now.as_ref() != Ok(then) {
+            let message = format!("{name} was answered {then:?}, and under the same key {now:?}");
+            self.cluster.checker.report_violation(message);
+        }
+    }
+
+    /// Sends a write, and retries while its outcome is unknown. Only the first attempt can yield
+    /// `NotWritten`, because a later one says nothing about the attempts before it.
+    async fn write_with_retries(
+        &self,
+        key: &str,
+        command: Command,
+    ) -> Result<CommittedWrite, WriteError> {
+        let mut answer = self.write(Some(key), command.clone()).await;
+        for _ in 1..TRIES {
+            if answer != Err(WriteError::OutcomeUnknown) {
+                break;
+            }
+            let again = self.write(Some(key), command.clone()).await;
+            answer = again.map_err(|error| match error {
+                WriteError::Refused(_) => error,
+                WriteError::NotWritten(_) | WriteError::OutcomeUnknown => {
+                    WriteError::OutcomeUnknown
+                }
+            });
+        }
+        answer
+    }
+
+    pub async fn write(
+        &self,
+        key: Option<&str>,
+        command: Command,
+    ) -> Result<CommittedWrite, WriteError> {
+        let request = key.map(|key| RequestKey {
+            key: key.to_owned(),
+            body: Digest::of(key.as_bytes()),
+        });
+        let call = WriteRequest {
+            request,
+            ..admin_call(command)
+        };
+        let target = self.cluster.pick_member();
+        let wrote = self.cluster.call(&target, async move |member_service| {
+            member_service.replica().submit(call).await
+        });
+        wrote.await.unwrap_or(Err(WriteError::OutcomeUnknown))
+    }
+}

@@ -1,0 +1,297 @@
+//! Implements the agent's actions (`HostEffects`) on a model host. Each action has a random delay
+//! before and after its effect, so a daemon can be killed on either side of it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::host_machine::{
+    BinarySource, Effect, EffectOutput, Failure, FailureKind, HealthProbe, Ledger, Process as Seen,
+};
+use aegis_updates_host::boot_clock::now_ms;
+use aegis_updates_host::effects::HostEffects;
+use aegis_updates_host::ledger_file::LedgerFile;
+use aegis_updates_host::readiness::{ReadinessSwitch, State};
+use aegis_updates_host::{adapter, files};
+use aegis_updates_testbed::simulation::random::Random;
+use futures_util::future::BoxFuture;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::model_hosts::{Fleet, Hosts};
+
+pub struct ModelEffects {
+    pub name: NodeName,
+    pub fleet: Arc<Fleet>,
+    pub file: LedgerFile,
+    pub random: Mutex<Random>,
+    pub action_count: AtomicU64,
+}
+
+/// A guard that marks the action as finished when it is dropped, including on cancellation.
+struct ActionGuard<'a> {
+    effects: &'a ModelEffects,
+    number: u64,
+}
+
+impl Drop for ActionGuard<'_> {
+    fn drop(&mut self) {
+        let (name, number) = (&self.effects.name, self.number);
+        self.effects
+            .fleet
+            .with(|hosts| hosts.record_action_end(name, number));
+    }
+}
+
+impl HostEffects for ModelEffects {
+    fn persist_ledger(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>> {
+        let (file, ledger) = (self.file.clone(), ledger.clone());
+        Box::pin(async move {
+            let kept = ledger.clone();
+            files::run_blocking(move || file.save(&ledger)).await?;
+            self.fleet
+                .with(|hosts| hosts.record_ledger(&self.name, &kept));
+            Ok(())
+        })
+    }
+
+    fn run<'a>(
+        &'a self,
+        act: &'a Effect,
+        _: &'a CancellationToken,
+    ) -> BoxFuture<'a, Result<EffectOutput, Failure>> {
+        Box::pin(async move {
+            let number = self.action_count.fetch_add(1, Ordering::Relaxed);
+            self.fleet
+                .with(|hosts| hosts.record_action_start(&self.name, number, act));
+            let _guard = ActionGuard {
+                effects: self,
+                number,
+            };
+            self.sleep_random(1, 20).await;
+            let result = match act {
+                Effect::Stop { timeout, .. } => self.stop(*timeout).await,
+                Effect::Stage { target, .. } => self.stage(target.digest).await,
+                _ => self
+                    .fleet
+                    .with(|hosts| apply_effect(hosts, &self.name, act)),
+            };
+            self.sleep_random(1, 20).await;
+            result
+        })
+    }
+
+    fn probe(&self, _: bool, _: Millis) -> BoxFuture<'_, HealthProbe> {
+        Box::pin(async move {
+            let at_ms = now_ms();
+            let (database, process) = self.fleet.with(|hosts| hosts.probe(&self.name));
+            self.sleep_random(1, 10).await;
+            HealthProbe {
+                at_ms,
+                reports_healthy: database.healthy,
+                process_error: None,
+                database,
+                process,
+                detail: None,
+                serves_alone: false,
+                managed: Default::default(),
+            }
+        })
+    }
+
+    fn sample<'a>(
+        &'a self,
+        ledger: &'a Ledger,
+        probe: &'a HealthProbe,
+        switch: &'a ReadinessSwitch,
+    ) -> BoxFuture<'a, Sample> {
+        let database = probe.database.clone();
+        Box::pin(async move {
+            Sample {
+                healthy: database.healthy,
+                version: database.version,
+                digest: database.digest,
+                ready: switch.current().state == State::Ready,
+                drained: database.drained,
+                safe_to_stop: Ok(()),
+                disk_free_bytes: 1 << 40,
+                generation: ledger.newest,
+                step: ledger.step(),
+                remarks: Default::default(),
+            }
+        })
+    }
+
+    fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+impl ModelEffects {
+    async fn sleep_random(&self, least: u64, most: u64) {
+        let ms = self.random.lock().unwrap().between(least, most);
+        sleep(Duration::from_millis(ms)).await;
+    }
+
+    async fn stage(&self, digest: Digest) -> Result<EffectOutput, Failure> {
+        self.sleep_random(5, 120).await;
+        self.fleet.with(|hosts| {
+            if now_ms() < hosts.origin_down_until_ms {
+                let why = "the origin does not answer";
+                return Err(Failure::new(FailureKind::Transient, why));
+            }
+            hosts.host_mut(&self.name).host.staged.insert(digest);
+            Ok(EffectOutput::Nothing)
+        })
+    }
+
+    /// Signals the process once and waits for it to exit. A repeated call only continues to wait.
+    async fn stop(&self, timeout: Millis) -> Result<EffectOutput, Failure> {
+        let duration_ms = self.random.lock().unwrap().between(20, 250);
+        self.fleet.with(|hosts| {
+            let one = hosts.host_mut(&self.name);
+            one.host.supervised = false;
+            if let Some(process) = &mut one.host.process
+                && !process.stopping
+            {
+                process.stopping = true;
+                one.ends_at_ms = Some(now_ms() + duration_ms);
+                hosts.record_stop(&self.name);
+                hosts.record_down_by_action(&self.name);
+            }
+        });
+        let end = now_ms() + timeout.0;
+        while self
+            .fleet
+            .with(|hosts| hosts.host_mut(&self.name).host.process.is_some())
+        {
+            if now_ms() > end {
+                return Err(Failure::new(FailureKind::TimedOut, "it does not stop"));
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+        Ok(EffectOutput::Nothing)
+    }
+}
+
+fn apply_effect(hosts: &mut Hosts, name: &NodeName, act: &Effect) -> Result<EffectOutput, Failure> {
+    let host = &mut hosts.host_mut(name).host;
+    match act {
+        Effect::CheckBackup { digest, .. } => {
+            require(host.backups.contains(digest), "no such backup")
+        }
+        Effect::Drain { .. } => {
+            // A node that is not ready is already out of rotation.
+            let away = host.ready && !host.drained;
+            host.drained = true;
+            if away {
+                hosts.record_down_by_action(name);
+            }
+            Ok(EffectOutput::Nothing)
+        }
+        Effect::Undrain => {
+            host.drained = false;
+            Ok(EffectOutput::Nothing)
+        }
+        Effect::WaitDrained { .. } | Effect::Flush { .. } => Ok(EffectOutput::Nothing),
+        Effect::BackUp { digest, .. } => {
+            let process = host.process.as_ref();
+            let runs = process.is_some_and(|process| process.digest == *digest);
+            if runs || host.installed == Some(*digest) {
+                host.backups.insert(*digest);
+            }
+            require(host.backups.contains(digest), "nothing to back up from")
+        }
+        Effect::Prepare { digest, from, .. } => {
+            let process = host.process.as_ref();
+            let kept = host.staged.contains(digest) || host.backups.contains(digest);
+            let there = match from {
+                BinarySource::Staged | BinarySource::Backup => kept,
+                BinarySource::Running => process.is_some_and(|process| process.digest == *digest),
+            };
+            if there {
+                host.prepared = Some(*digest);
+            }
+            require(there, "nothing to prepare from")
+        }
+        Effect::RemovePrepared => {
+            host.prepared = None;
+            Ok(EffectOutput::Nothing)
+        }
+        Effect::Swap {
+            digest,
+            not_after_ms,
+            ..
+        } => swap(hosts, name, *digest, *not_after_ms),
+        Effect::Start { digest, .. } => start(hosts, name, *digest),
+        Effect::Check { .. } | Effect::Data(_) => Ok(EffectOutput::Nothing),
+        Effect::AskPeers { .. } => Ok(EffectOutput::Peers(hosts.peers_of(name))),
+        Effect::Stop { .. } | Effect::Stage { .. } => {
+            unreachable!("`run` handles the actions that wait")
+        }
+    }
+}
+
+fn swap(
+    hosts: &mut Hosts,
+    name: &NodeName,
+    digest: Digest,
+    not_after_ms: Option<u64>,
+) -> Result<EffectOutput, Failure> {
+    let host = &mut hosts.host_mut(name).host;
+    if host.installed == Some(digest) {
+        return Ok(EffectOutput::Nothing);
+    }
+    if host.prepared != Some(digest) {
+        let why = "no verified file lies beside the install path";
+        return Err(Failure::new(FailureKind::Transient, why));
+    }
+    if not_after_ms.is_some_and(|end| now_ms() > end) {
+        return Err(Failure::new(
+            FailureKind::LeaseExpired,
+            "the permit's lease ended",
+        ));
+    }
+    host.installed = Some(digest);
+    host.prepared = None;
+    hosts.record_swap(name, digest);
+    Ok(EffectOutput::Nothing)
+}
+
+fn start(hosts: &mut Hosts, name: &NodeName, digest: Digest) -> Result<EffectOutput, Failure> {
+    if hosts.host_mut(name).host.process.is_none() {
+        if hosts.host_mut(name).host.installed != Some(digest) {
+            let why = "another file is installed";
+            return Err(Failure::new(FailureKind::Permanent, why));
+        }
+        hosts.start(name);
+    }
+    let host = &mut hosts.host_mut(name).host;
+    host.supervised = true;
+    match &host.process {
+        Some(process) if process.digest == digest => Ok(EffectOutput::Started {
+            process: Seen {
+                pid: u32::try_from(process.run).unwrap_or(u32::MAX),
+                started: process.started_ms,
+                supervised: true,
+            },
+            digest,
+        }),
+        _ => Err(Failure::new(
+            FailureKind::Transient,
+            "it runs something else",
+        )),
+    }
+}
+
+fn require(condition: bool, message: &str) -> Result<EffectOutput, Failure> {
+    if condition {
+        Ok(EffectOutput::Nothing)
+    } else {
+        Err(Failure::new(FailureKind::Permanent, message))
+    }
+}

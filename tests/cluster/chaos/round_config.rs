@@ -1,0 +1,152 @@
+//! Derives a round's configuration from its seed: the cluster size, the update strategy, and the
+//! good and bad releases that clients roll out. Deadlines are short, so that a plan takes seconds.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_core::plans::spec::{Binary, Release};
+use aegis_updates_core::plans::strategy::{
+    OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Strategy,
+};
+use aegis_updates_testbed::simulation::random::Random;
+use aegis_updates_testbed::simulation::world::host;
+use aegis_updates_testbed::simulation::world::host::Behaviour;
+
+use super::model_hosts::Hosts;
+
+#[derive(Debug, Clone)]
+pub struct RoundConfig {
+    pub members: usize,
+    pub strategy: Strategy,
+    pub grace_ms: u64,
+    /// Disables faults, to show that a round without them is an ordinary rolling update.
+    pub calm: bool,
+    pub fault_phase_ms: u64,
+    pub clients: u64,
+    /// The minimum and maximum delay between two requests of a client, in milliseconds.
+    pub pause_ms: (u64, u64),
+}
+
+impl RoundConfig {
+    pub fn random(random: &mut Random) -> Self {
+        let members = if random.percent(60) { 3 } else { 5 };
+        Self {
+            members,
+            strategy: strategy(random, members),
+            grace_ms: 5_000,
+            calm: false,
+            fault_phase_ms: 12_000,
+            clients: 5,
+            pause_ms: (10, 80),
+        }
+    }
+
+    pub fn calm(members: usize) -> Self {
+        let mut random = Random::new(1);
+        Self {
+            members,
+            strategy: strategy(&mut random, members),
+            grace_ms: 20_000,
+            calm: true,
+            ..Self::random(&mut random)
+        }
+    }
+}
+
+fn strategy(random: &mut Random, members: usize) -> Strategy {
+    let wide = members >= 5 && random.percent(40);
+    let one_of = |random: &mut Random, first: u64| random.percent(first);
+    Strategy {
+        max_unavailable: if wide { 2 } else { 1 },
+        on_node_failure: match random.between(0, 3) {
+            0 => OnNodeFailure::RollbackNode,
+            1 => OnNodeFailure::Pause,
+            _ => OnNodeFailure::RollbackAll,
+        },
+        on_unreachable: if one_of(random, 50) {
+            OnUnreachable::Pause
+        } else {
+            OnUnreachable::Skip
+        },
+        on_quorum_loss: if one_of(random, 75) {
+            OnQuorumLoss::RollbackAll
+        } else {
+            OnQuorumLoss::Pause
+        },
+        on_handoff_failure: if one_of(random, 75) {
+            OnHandoffFailure::Proceed
+        } else {
+            OnHandoffFailure::Pause
+        },
+        deadlines: Deadlines {
+            staging: Millis(8_000),
+            drain_grace: Millis(50),
+            drain: Millis(500),
+            flush: Millis(500),
+            backup: Millis(1_000),
+            stop: Millis(2_000),
+            start: Millis(2_000),
+            verify: Millis(3_000),
+            rejoin: Millis(3_000),
+            ready_settle: Millis(100),
+            soak: Millis(200),
+            health_grace: Millis(2_000),
+            health_interval: Millis(100),
+            health_timeout: Millis(500),
+            health_successes: 2,
+            ..Deadlines::default()
+        },
+        unreachable_after: Millis(20_000),
+        progress_deadline: Millis(60_000),
+        rollback_deadline: Millis(60_000),
+        rollback_notice: Millis(1_000),
+        ..Strategy::default()
+    }
+}
+
+/// Registers a new release with the model hosts. A `bad` release misbehaves either on all hosts or
+/// on one.
+pub fn add_release(hosts: &mut Hosts, random: &mut Random, number: u64, bad: bool) -> Release {
+    let version = format!("1.{number}.0");
+    let fault = *random
+        .pick(&[
+            Behaviour::NeverHealthy,
+            Behaviour::CrashesAtStart,
+            Behaviour::DiesAfter { ms: 700 },
+            Behaviour::WrongVersion,
+            Behaviour::Slow { ms: 1_500 },
+        ])
+        .unwrap();
+    let everywhere = random.percent(40);
+    let on_one = BTreeMap::from([(random.between(1, 3) as usize, fault)]);
+    let (usual, on) = match (bad, everywhere) {
+        (false, _) => (Behaviour::Good, BTreeMap::new()),
+        (true, true) => (fault, BTreeMap::new()),
+        (true, false) => (Behaviour::Good, on_one),
+    };
+    let sha256 = Digest::of(version.as_bytes());
+    let binary = Binary {
+        version: version.clone(),
+        digest: sha256,
+    };
+    hosts.releases.insert(
+        sha256,
+        host::Release {
+            binary,
+            data_format: 0,
+            default_behaviour: usual,
+            overrides: on,
+        },
+    );
+    Release {
+        url: format!("https://origin/{version}"),
+        version: version.parse().unwrap(),
+        sha256,
+        upgrades_from: None,
+        back_up_data: false,
+        hard_fork: false,
+        irreversible: false,
+    }
+}

@@ -1,0 +1,106 @@
+//! Flips one bit in a host's staged binary, backup or ledger. A corrupt binary must never be
+//! installed, and a file that can be downloaded or rebuilt must be repaired.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use tokio::runtime::Runtime;
+
+use crate::host_files::{Baseline, HostFiles, Operation, new_digest, old_digest};
+use crate::tally::Tally;
+
+/// The number of positions to test. They are spread evenly from the first byte to the last.
+const POSITIONS: usize = 9;
+
+/// The file to corrupt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Victim {
+    /// The staged binary, which is downloaded again.
+    Staged,
+    /// The only copy of the previous binary. The rollback fails and the new binary stays installed.
+    Kept,
+    /// The ledger, which its mirror replaces. If both are corrupt, the host must not act, because
+    /// it would rely on an old or wrong ledger.
+    Ledger,
+}
+
+#[test]
+fn flipped_bit_is_detected_before_use() {
+    let mut tally = Tally::new("bit-flips");
+    for victim in [Victim::Staged, Victim::Kept, Victim::Ledger] {
+        for position in 0..POSITIONS {
+            let name = format!("{victim:?}");
+            match run_case(victim, position) {
+                Ok(left) => tally.record(&name, Ok(left.to_owned())),
+                Err(why) => tally.record(&name, Err(format!("place {position}: {why}"))),
+            }
+        }
+    }
+    tally.finish();
+}
+
+fn run_case(victim: Victim, position: usize) -> Result<&'static str, String> {
+    let root = tempfile::tempdir().unwrap();
+    let job = HostFiles::create(root.path());
+    let baseline = Baseline::of(&job);
+    let url = format!("file://{}/origin/release", root.path().display());
+    let runtime = Runtime::new().unwrap();
+    runtime.block_on(job.run(Operation::Update, &url))?;
+    match victim {
+        Victim::Staged => {
+            runtime.block_on(job.run(Operation::RollBack, &url))?;
+            flip(
+                &file(root.path(), "artifacts", &new_digest().to_string()),
+                position,
+            );
+            runtime.block_on(job.run(Operation::Update, &url))?;
+            expect(&job, &baseline, "new")
+        }
+        Victim::Kept => {
+            flip(
+                &file(root.path(), "backups", &old_digest().to_string()),
+                position,
+            );
+            expect_failure(runtime.block_on(job.run(Operation::RollBack, &url)))?;
+            expect(&job, &baseline, "new")
+        }
+        Victim::Ledger => {
+            flip(&file(root.path(), "ledger", "ledger.json"), position);
+            runtime.block_on(job.run(Operation::Update, &url))?;
+            for name in ["ledger.json", "ledger.json.mirror"] {
+                flip(&file(root.path(), "ledger", name), position);
+            }
+            expect_failure(runtime.block_on(job.run(Operation::RollBack, &url)))?;
+            expect(&job, &baseline, "new")
+        }
+    }
+}
+
+fn expect_failure(outcome: Result<(), String>) -> Result<(), String> {
+    match outcome {
+        Err(_) => Ok(()),
+        Ok(()) => Err("the damage was not noticed".to_owned()),
+    }
+}
+
+fn expect(
+    job: &HostFiles,
+    baseline: &Baseline,
+    wanted: &'static str,
+) -> Result<&'static str, String> {
+    match job.check_installed(baseline)? {
+        found if found == wanted => Ok(found),
+        found => Err(format!("{found} is installed, not {wanted}")),
+    }
+}
+
+fn file(root: &Path, directory: &str, name: &str) -> PathBuf {
+    root.join(directory).join(name)
+}
+
+fn flip(path: &Path, position: usize) {
+    let mut bytes = fs::read(path).unwrap();
+    let at = (bytes.len() - 1) * position / (POSITIONS - 1);
+    bytes[at] ^= 1 << (position % 8);
+    fs::write(path, bytes).unwrap();
+}

@@ -1,0 +1,112 @@
+//! Tests cancellation safety by dropping the future of an update or rollback after each poll in
+//! turn. Work in progress may or may not finish. The old or the new binary must be installed, and a
+//! second run must complete the operation.
+
+use std::future::Future;
+use std::path::Path;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use aegis_updates_testbed::support::origin::{Mode, Origin};
+use tokio::runtime::Runtime;
+
+use crate::host_files::{Baseline, HostFiles, Operation, release};
+use crate::tally::Tally;
+
+/// More polls than one update needs.
+const POLLS_MAX: usize = 2_000;
+
+/// Polls the inner future a limited number of times and then drops it.
+struct PollLimit<F> {
+    inner: Pin<Box<F>>,
+    left: usize,
+}
+
+impl<F: Future> Future for PollLimit<F> {
+    /// `None` if the poll limit was reached.
+    type Output = Option<F::Output>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        if self.left == 0 {
+            return Poll::Ready(None);
+        }
+        self.left -= 1;
+        match self.inner.as_mut().poll(context) {
+            Poll::Ready(done) => Poll::Ready(Some(done)),
+            // Give up now instead of at the next wakeup, so that the drop happens while work is in
+            // progress.
+            Poll::Pending if self.left == 0 => Poll::Ready(None),
+            Poll::Pending => Poll::Pending,
+        }
+    }
+}
+
+#[test]
+fn update_is_atomic_when_dropped_at_any_await() {
+    sweep("awaits-update", Operation::Update);
+}
+
+#[test]
+fn rollback_is_atomic_when_dropped_at_any_await() {
+    sweep("awaits-rollback", Operation::RollBack);
+}
+
+fn sweep(suite: &'static str, act: Operation) {
+    let mut tally = Tally::new(suite);
+    // The origin gets its own runtime, which outlives the runtimes that are dropped.
+    let origin_runtime = Runtime::new().unwrap();
+    let origin = origin_runtime.block_on(Origin::start());
+    let url = origin.serve("release", release("new"), Mode::Normal);
+    for polls in 1..POLLS_MAX {
+        match run_case(act, &url, polls) {
+            Ok(None) => {
+                assert!(polls > 3, "it was dropped only {polls} times");
+                return tally.finish();
+            }
+            Ok(Some(left)) => tally.record("drop", Ok(left.to_owned())),
+            Err(why) => tally.record("drop", Err(format!("after {polls} polls: {why}"))),
+        }
+    }
+    panic!("no end within {POLLS_MAX} polls");
+}
+
+/// Returns which binary was installed after the drop, or `None` if the operation finished first.
+fn run_case(act: Operation, url: &str, polls: usize) -> Result<Option<&'static str>, String> {
+    let root = tempfile::tempdir().unwrap();
+    let job = HostFiles::create(root.path());
+    let baseline = Baseline::of(&job);
+    if act == Operation::RollBack {
+        Runtime::new()
+            .unwrap()
+            .block_on(job.run(Operation::Update, url))?;
+    }
+    let ended = {
+        let runtime = Runtime::new().unwrap();
+        // Dropping a runtime waits for its blocking tasks, as a daemon's shutdown does.
+        runtime.block_on(PollLimit {
+            inner: Box::pin(job.run(act, url)),
+            left: polls,
+        })
+    };
+    if let Some(done) = ended {
+        done?;
+        return Ok(None);
+    }
+    let left = job.check_installed(&baseline)?;
+    recover(root.path(), act, url)?;
+    let wanted = match act {
+        Operation::Update => "new",
+        Operation::RollBack => "old",
+    };
+    let after = job.check_installed(&baseline)?;
+    if after != wanted {
+        return Err(format!("recovery left {after}"));
+    }
+    job.check_no_leftovers()?;
+    Ok(Some(left))
+}
+
+fn recover(root: &Path, act: Operation, url: &str) -> Result<(), String> {
+    let runtime = Runtime::new().unwrap();
+    runtime.block_on(HostFiles::open(root).run(act, url))
+}

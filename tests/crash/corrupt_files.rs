@@ -1,0 +1,165 @@
+//! Starts a real daemon on corrupted files. It must either exit and name what it cannot read, or
+//! recover and agree with the other members. Its database must keep running throughout. `FLIPS=n`
+//! tests more positions in each file.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::observer::Observer;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_for;
+
+use crate::fail_points::control;
+use crate::helpers::{host, leader};
+use crate::tally::Tally;
+
+/// The file to corrupt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Victim {
+    Ledger,
+    Identity,
+    Image,
+    /// The write-ahead log of the store.
+    Wal,
+    /// A table (SST) file of the store.
+    Table,
+}
+
+const VICTIMS: [Victim; 5] = [
+    Victim::Ledger,
+    Victim::Identity,
+    Victim::Image,
+    Victim::Wal,
+    Victim::Table,
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn daemon_reports_or_repairs_corrupt_files() {
+    let flips: u64 = std::env::var("FLIPS").map_or(1, |text| text.parse().unwrap());
+    let mut tally = Tally::new("damaged-host");
+    let mut cluster = control::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let lead = leader(&cluster).await;
+    let names = cluster.names();
+    let name = names.into_iter().find(|name| *name != lead).unwrap();
+    for flip in 0..flips {
+        for victim in VICTIMS {
+            let outcome = run_case(
+                &mut cluster,
+                &observer,
+                &name,
+                victim,
+                (flip + 1, flips + 1),
+            )
+            .await;
+            println!("{victim:?} {flip}: {outcome:?}");
+            tally.record(&format!("{victim:?}"), outcome);
+        }
+    }
+    tally.finish();
+}
+
+async fn run_case(
+    cluster: &mut Cluster,
+    observer: &Observer,
+    name: &str,
+    victim: Victim,
+    position: (u64, u64),
+) -> Result<String, String> {
+    cluster.host_mut(name).unwrap().kill().await.unwrap();
+    let updater = host(cluster, name).directory.join("updater");
+    let aside = host(cluster, name).directory.join("updater.whole");
+    let copied = Command::new("cp")
+        .arg("-a")
+        .arg(&updater)
+        .arg(&aside)
+        .status();
+    assert!(copied.unwrap().success());
+    let Some(path) = file(&updater, victim) else {
+        return Err("there is no such file".to_owned());
+    };
+    damage(&path, victim, position);
+    let log = host(cluster, name).daemon_log();
+    let log_offset = fs::read_to_string(&log).unwrap().len();
+    let before = observer.observations().processes.len();
+    cluster.start_daemon(name).unwrap();
+    let ended = wait_for_response_or_exit(cluster, name).await;
+    let log_text = fs::read_to_string(&log).unwrap().split_off(log_offset);
+    let outcome = match ended {
+        None => {
+            control::wait_until_members_agree(cluster).await;
+            "healed"
+        }
+        Some(why) if why.contains("signal") => return Err(format!("{why}: {log_text}")),
+        // The daemon never ran on the corrupt files, so the intact copy is still up to date.
+        Some(_) if log_text.contains(updater.to_str().unwrap()) => {
+            fs::remove_dir_all(&updater).unwrap();
+            fs::rename(&aside, &updater).unwrap();
+            cluster.start_daemon(name).unwrap();
+            control::wait_until_members_agree(cluster).await;
+            "refused"
+        }
+        Some(why) => {
+            return Err(format!(
+                "{why}, and does not say what is damaged: {log_text}"
+            ));
+        }
+    };
+    let _ = fs::remove_dir_all(&aside);
+    if observer.observations().processes.len() != before {
+        return Err("a database was started or stopped".to_owned());
+    }
+    Ok(outcome.to_owned())
+}
+
+/// Waits until the daemon responds (`None`) or exits (the reason).
+async fn wait_for_response_or_exit(cluster: &mut Cluster, name: &str) -> Option<String> {
+    let member = host(cluster, name).ports.api.address();
+    let api = cluster.api.clone();
+    wait_for(WAIT_TIMEOUT, "the daemon answers or ends", async || {
+        if let Some(why) = cluster.host_mut(name).unwrap().unexpected_exit() {
+            return Some(Some(why));
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        let path = "/cluster?consistency=local";
+        let response = api.request(&member, "GET", path, None, None).await.ok()?;
+        response.status.is_success().then_some(None)
+    })
+    .await
+}
+
+fn file(updater: &Path, victim: Victim) -> Option<PathBuf> {
+    match victim {
+        Victim::Ledger => Some(updater.join("ledger/ledger.json")),
+        Victim::Identity => Some(updater.join("member.json")),
+        Victim::Image => newest(&updater.join("raft/images"), "image"),
+        Victim::Wal => newest(&updater.join("raft/db"), "log"),
+        Victim::Table => newest(&updater.join("raft/db"), "sst"),
+    }
+}
+
+/// Returns the newest nonempty file with `extension`. Newer files have higher names.
+fn newest(directory: &Path, extension: &str) -> Option<PathBuf> {
+    let entries = fs::read_dir(directory).ok()?;
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let of_kind = paths.filter(|path| path.extension().is_some_and(|found| found == extension));
+    of_kind
+        .filter(|path| path.metadata().is_ok_and(|file| file.len() > 0))
+        .max()
+}
+
+/// Flips a bit at the fraction `position.0 / position.1` of the file. The identity file is JSON
+/// without a checksum, so it is truncated there instead.
+fn damage(path: &Path, victim: Victim, position: (u64, u64)) {
+    let mut bytes = fs::read(path).unwrap();
+    let at = usize::try_from(bytes.len() as u64 * position.0 / position.1).unwrap();
+    match victim {
+        Victim::Identity => bytes.truncate(at),
+        Victim::Ledger | Victim::Image | Victim::Wal | Victim::Table => bytes[at] ^= 1,
+    }
+    fs::write(path, bytes).unwrap();
+}

@@ -1,0 +1,178 @@
+//! Crashes a host at each fail point of `cluster init`, `cluster join` and the first `serve`.
+//! Repeating the command must either succeed or report that it has already succeeded.
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::Output;
+
+use aegis_updates_testbed::api::Api;
+use aegis_updates_testbed::cluster::Tools;
+use aegis_updates_testbed::cluster::cleanup::kill_processes_under;
+use aegis_updates_testbed::cluster::host::Host;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_for;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::control;
+use super::labels::{Scenario, selected_labels};
+use crate::tally::Tally;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_and_join_recover_from_each_fail_point() {
+    let mut tally = Tally::new("fail-points-form");
+    let of = |scene| {
+        matches!(
+            scene,
+            Scenario::Init(_) | Scenario::FirstServe | Scenario::Join
+        )
+    };
+    for (label, scene) in selected_labels(of) {
+        let outcome = match scene {
+            Scenario::Init(nth) => init(label, nth).await,
+            Scenario::FirstServe => first_serve(label).await,
+            _ => join(label).await,
+        };
+        println!("{label:<24}{outcome:?}");
+        tally.record(label, outcome);
+    }
+    tally.finish();
+}
+
+async fn init(label: &str, nth: u32) -> Result<String, String> {
+    let mut site = SingleHost::new().await;
+    let directory = site.host.directory.clone();
+    control::arm(&directory, label, nth);
+    let output = site.init().await;
+    if output.status.signal() != Some(9) || !control::was_reached(&directory, label) {
+        return Err(format!("`cluster init` did not die there: {output:?}"));
+    }
+    let token = token(&site.init().await)?;
+    site.serve();
+    site.wait_until_formed(token).await;
+    Ok("formed".to_owned())
+}
+
+async fn first_serve(label: &str) -> Result<String, String> {
+    let mut site = SingleHost::new().await;
+    let directory = site.host.directory.clone();
+    let token = token(&site.init().await)?;
+    control::arm(&directory, label, 1);
+    site.serve();
+    control::wait_for_crash(&mut site.host, label, WAIT_TIMEOUT).await?;
+    site.serve();
+    site.wait_until_formed(token).await;
+    Ok("served".to_owned())
+}
+
+async fn join(label: &str) -> Result<String, String> {
+    let mut founder = SingleHost::new().await;
+    let token = token(&founder.init().await)?;
+    founder.serve();
+    let api = founder.wait_until_formed(token).await;
+    let ticket = api
+        .post("/cluster/join-tokens", &json!({}), "ticket", WAIT_TIMEOUT)
+        .await
+        .map_err(|error| error.to_string())?;
+    let mut joiner = SingleHost::named("n2").await;
+    let directory = joiner.host.directory.clone();
+    let file = directory.join("join-token");
+    std::fs::write(&file, ticket["secret"].as_str().unwrap()).unwrap();
+    control::arm(&directory, label, 1);
+    let flag = ["--join-token-file", &file.to_string_lossy()].map(str::to_owned);
+    let output = joiner.run_cluster_command("join", &flag).await;
+    if output.status.signal() != Some(9) || !control::was_reached(&directory, label) {
+        return Err(format!("`cluster join` did not die there: {output:?}"));
+    }
+    let again = joiner.run_cluster_command("join", &flag).await;
+    let stderr = String::from_utf8_lossy(&again.stderr).into_owned();
+    if !again.status.success() && !stderr.contains("is already a member of cluster") {
+        return Err(format!("the second try: {stderr}"));
+    }
+    joiner.serve();
+    let member = joiner.host.ports.api.address();
+    wait_for(WAIT_TIMEOUT, "the joiner is a member", async || {
+        let path = "/cluster?consistency=local";
+        let response = api.request(&member, "GET", path, None, None).await.ok()?;
+        response.body["leader"].as_str().map(drop)
+    })
+    .await;
+    let nodes = api.get("/nodes", WAIT_TIMEOUT).await;
+    let nodes = nodes.map_err(|error| error.to_string())?;
+    let count = nodes["nodes"].as_array().map_or(0, Vec::len);
+    match count {
+        // A host that sent its join request twice must still be one node.
+        2 => Ok("joined".to_owned()),
+        _ => Err(format!("{count} nodes: {nodes}")),
+    }
+}
+
+fn token(output: &Output) -> Result<String, String> {
+    let body: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let token = body.get("token").and_then(Value::as_str);
+    token
+        .map(str::to_owned)
+        .ok_or_else(|| format!("`cluster init` gave no token: {output:?}"))
+}
+
+/// A single host. All of its processes are killed on drop.
+struct SingleHost {
+    tools: Tools,
+    host: Host,
+    root: TempDir,
+}
+
+impl SingleHost {
+    async fn new() -> Self {
+        Self::named("n1").await
+    }
+
+    async fn named(name: &str) -> Self {
+        let tools = control::tools();
+        let root = tempfile::tempdir().unwrap();
+        let host = Host::new(root.path(), name).unwrap();
+        host.configure(&tools.timings, &[], "http://127.0.0.1:1/")
+            .unwrap();
+        let recipe = Recipe::healthy("1.0.0");
+        recipe
+            .build(&tools.reference_node, &host.install_path())
+            .await
+            .unwrap();
+        Self { tools, host, root }
+    }
+
+    async fn init(&self) -> Output {
+        self.run_cluster_command("init", &[]).await
+    }
+
+    async fn run_cluster_command(&self, verb: &str, more: &[String]) -> Output {
+        let config = self.host.config_path();
+        let config = config.to_string_lossy();
+        let mut arguments = vec!["cluster", verb, "--config", &config, "-o", "json"];
+        arguments.extend(more.iter().map(String::as_str));
+        let command = self.tools.command();
+        self.host.run(command, &arguments).await.unwrap()
+    }
+
+    fn serve(&mut self) {
+        self.host.start(self.tools.command()).unwrap();
+    }
+
+    /// Waits until the host leads a formed cluster, and returns an API client for it.
+    async fn wait_until_formed(&self, token: String) -> Api {
+        let members = vec![self.host.ports.api.address()];
+        let api = Api { members, token };
+        wait_for(WAIT_TIMEOUT, "the cluster is formed", async || {
+            let cluster = api.get("/cluster", WAIT_TIMEOUT).await.ok()?;
+            cluster["leader"].as_str().map(drop)
+        })
+        .await;
+        api
+    }
+}
+
+impl Drop for SingleHost {
+    fn drop(&mut self) {
+        kill_processes_under(self.root.path());
+    }
+}

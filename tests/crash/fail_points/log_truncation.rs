@@ -1,0 +1,90 @@
+//! Crashes a former leader at each fail point of log truncation. It restarts with uncommitted
+//! entries that no other member has, and must discard them.
+
+use std::time::Duration;
+
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_for;
+use serde_json::json;
+
+use super::control;
+use super::labels::{Scenario, selected_labels};
+use crate::tally::Tally;
+
+/// The test retries, because the leader's last entry may have reached another member, leaving
+/// nothing to truncate.
+const TRIES: usize = 5;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_truncation_recovers_from_each_fail_point() {
+    let mut tally = Tally::new("fail-points-truncate");
+    let labels = selected_labels(|scene| scene == Scenario::Truncated);
+    if labels.is_empty() {
+        return tally.finish();
+    }
+    let mut cluster = control::cluster().await;
+    for (label, _) in labels {
+        let mut outcome = Err("never tried".to_owned());
+        for number in 0..TRIES {
+            outcome = run_case(&mut cluster, label, number).await;
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        println!("{label:<24}{outcome:?}");
+        tally.record(label, outcome.map(|()| "died".to_owned()));
+    }
+    tally.finish();
+}
+
+async fn run_case(cluster: &mut Cluster, label: &str, number: usize) -> Result<(), String> {
+    let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
+        cluster.leader().await.ok()
+    })
+    .await;
+    let others: Vec<String> = cluster
+        .names()
+        .into_iter()
+        .filter(|name| *name != leader)
+        .collect();
+    for name in &others {
+        cluster.host_mut(name).unwrap().kill().await.unwrap();
+    }
+    let member = cluster.host(&leader).unwrap().ports.api.address();
+    let key = format!("lost-{label}-{number}");
+    let api = cluster.api.clone();
+    let lost = tokio::spawn(async move {
+        // This request needs no linearizable read, which would fail without a quorum.
+        let body = json!({ "role": "viewer" });
+        api.request(&member, "POST", "/tokens", Some(&body), Some(&key))
+            .await
+    });
+    // No other member can acknowledge the write, so it times out or reports an unknown outcome.
+    let response = tokio::time::timeout(Duration::from_secs(1), lost).await;
+    if let Ok(Ok(Ok(response))) = response {
+        assert!(
+            !response.status.is_success(),
+            "I22: acknowledged without a quorum: {response:?}"
+        );
+    }
+    cluster.host_mut(&leader).unwrap().kill().await.unwrap();
+    for name in &others {
+        cluster.start_daemon(name).unwrap();
+    }
+    let key = format!("kept-{label}-{number}");
+    let body = json!({ "role": "viewer" });
+    let kept = cluster.api.post("/tokens", &body, &key, WAIT_TIMEOUT).await;
+    kept.map_err(|error| error.to_string())?;
+    let directory = cluster.host(&leader).unwrap().directory.clone();
+    control::arm(&directory, label, 1);
+    cluster.start_daemon(&leader).unwrap();
+    let host = cluster.host_mut(&leader).unwrap();
+    let died = control::wait_for_crash(host, label, Duration::from_secs(15)).await;
+    control::disarm(&directory);
+    if died.is_ok() {
+        cluster.start_daemon(&leader).unwrap();
+    }
+    control::wait_until_members_agree(cluster).await;
+    died
+}

@@ -1,0 +1,123 @@
+//! Gives each host an ext4 file system on a loop device, on which a simulated power cut discards
+//! unsynced data. Only the test's own directories are mounted, cut or unmounted.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::cluster::cleanup::{kill_processes_under, processes_under};
+use aegis_updates_testbed::support::wait::wait_until;
+
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The size of the sparse image. Each roll leaves two binaries behind, and a run may have a hundred
+/// rolls.
+const BYTES: u64 = 8 << 30;
+/// Simulates a power cut with the ext4 shutdown ioctl, `_IOR('X', 125, __u32)`, without flushing
+/// the journal.
+const SHUTDOWN: &str = "import fcntl, os, struct, sys
+fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))";
+
+/// The disks mounted over the hosts' directories. Dropping this unmounts them, so drop it before
+/// the cluster.
+pub struct Disks {
+    mounted: Vec<(PathBuf, PathBuf)>,
+}
+
+/// Returns whether power cuts can be simulated here, and prints `skipped:` if not.
+pub fn can_cut_power() -> bool {
+    let root = rustix::process::geteuid().is_root();
+    let tool = |name: &str| {
+        let found = Command::new(name).arg("--version").output();
+        found.is_ok_and(|output| output.status.success())
+    };
+    if !root {
+        println!("skipped: needs root");
+    } else if !tool("python3") || !tool("mount") || !Path::new("/dev/loop-control").exists() {
+        println!("skipped: needs python3, mount and loop devices");
+    } else {
+        return true;
+    }
+    false
+}
+
+impl Disks {
+    /// Moves each host's directory onto its own disk. The cluster's processes must have exited.
+    pub fn mount_under(cluster: &Cluster) -> Self {
+        let mut disks = Self {
+            mounted: Vec::new(),
+        };
+        let root = cluster.directory().to_owned();
+        for host in &cluster.hosts {
+            let image = root.join(format!("{}.disk", host.name));
+            let aside = root.join(format!("{}.before", host.name));
+            fs::File::create(&image).unwrap().set_len(BYTES).unwrap();
+            run("mkfs.ext4", &["-q", "-F", path_str(&image)]);
+            fs::rename(&host.directory, &aside).unwrap();
+            fs::create_dir(&host.directory).unwrap();
+            disks.mounted.push((image, host.directory.clone()));
+            disks.mount(&host.directory);
+            let from = aside.join(".");
+            run("cp", &["-a", path_str(&from), path_str(&host.directory)]);
+            run("sync", &["-f", path_str(&host.directory)]);
+        }
+        disks
+    }
+
+    /// Cuts the power of these hosts together, kills their processes, and remounts their disks.
+    pub async fn cut(&self, hosts: &[PathBuf]) {
+        for directory in hosts {
+            assert!(self.mounted.iter().any(|(_, at)| at == directory));
+            run("python3", &["-c", SHUTDOWN, path_str(directory)]);
+        }
+        for directory in hosts {
+            kill_processes_under(directory);
+            wait_until(
+                UNMOUNT_TIMEOUT,
+                "the host's processes have ended",
+                async || processes_under(directory).is_empty(),
+            )
+            .await;
+            wait_until(UNMOUNT_TIMEOUT, "the disk is unmounted", async || {
+                let output = Command::new("umount").arg(directory).output();
+                output.unwrap().status.success()
+            })
+            .await;
+            self.mount(directory);
+        }
+    }
+
+    fn mount(&self, directory: &Path) {
+        let found = self.mounted.iter().find(|(_, at)| at == directory);
+        let (image, _) = found.unwrap();
+        run(
+            "mount",
+            &["-o", "loop", path_str(image), path_str(directory)],
+        );
+    }
+}
+
+impl Drop for Disks {
+    fn drop(&mut self) {
+        for (_, directory) in &self.mounted {
+            kill_processes_under(directory);
+            // Unmounting also frees the loop device. It is lazy, so that a panic leaves nothing
+            // mounted.
+            let _ = Command::new("umount").arg("-l").arg(directory).output();
+        }
+    }
+}
+
+pub fn path_str(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+pub fn run(program: &str, arguments: &[&str]) {
+    let output = Command::new(program).args(arguments).output().unwrap();
+    assert!(
+        output.status.success(),
+        "{program} {arguments:?}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+}

@@ -1,0 +1,229 @@
+//! Cuts the power of one host, or of all hosts, in the middle of a roll.
+//!
+//! Afterwards, every acknowledged write must exist (I12), no member's term may have regressed
+//! (I15), the installed file must be the complete old or new binary (I9), and the plan must end
+//! (I11). `CUTS=n` sets the number of cuts, and every fifth affects all hosts.
+
+pub mod disks;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::journal::{Journal, Record};
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::release::digest_of;
+use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::{scenarios, stage};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use self::disks::{Disks, can_cut_power};
+use crate::helpers::{host, leader};
+use crate::tally::Tally;
+
+/// The time allowed from the cut to the end of the plan. It covers three nodes and a database that
+/// waits for its peers.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(180);
+/// The maximum delay before the cut. A roll of three nodes is still in progress within this time.
+const CUT_DELAY_MAX_MS: u64 = 12_000;
+const END_STATUSES: [&str; 5] = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "power cuts: minutes, and loop devices; run on demand with CUTS=n SEED=n"]
+async fn acknowledged_writes_survive_power_cuts() {
+    if !can_cut_power() {
+        return;
+    }
+    let number = |name: &str, default: u64| {
+        let value = std::env::var(name).ok();
+        value.and_then(|text| text.parse().ok()).unwrap_or(default)
+    };
+    let (cuts, seed) = (number("CUTS", 10), number("SEED", 1));
+    println!("CUTS={cuts} SEED={seed}");
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut tally = Tally::new("power-cuts");
+    let mut cluster = stage::cluster().await;
+    aegis_updates_testbed::cluster::cleanup::kill_processes_under(cluster.directory());
+    let disks = Disks::mount_under(&cluster);
+    for name in cluster.names() {
+        cluster.start_daemon(&name).unwrap();
+    }
+    for cut in 0..cuts {
+        let all = cut % 5 == 4;
+        let outcome = run_case(&mut cluster, &disks, &mut random, cut, all).await;
+        println!("cut {cut} all={all}: {outcome:?}");
+        let bad = outcome.is_err();
+        tally.record(if all { "all" } else { "one" }, outcome);
+        if bad {
+            break;
+        }
+    }
+    drop(disks);
+    println!("at least: one={} all={}", cuts - cuts / 5, cuts / 5);
+    tally.finish();
+}
+
+async fn run_case(
+    cluster: &mut Cluster,
+    disks: &Disks,
+    random: &mut StdRng,
+    cut: u64,
+    all: bool,
+) -> Result<String, String> {
+    let observer = stage::observe(cluster).await;
+    let old: Vec<String> = installed(cluster);
+    let version = format!("1.0.{}", cut + 1);
+    let published = cluster.publish(&Recipe::healthy(&version), &version).await;
+    let (release, url) = published.map_err(|error| error.to_string())?;
+    let mut journal = Journal::new(cluster.api.clone());
+    journal
+        .fetch_new()
+        .await
+        .map_err(|error| error.to_string())?;
+    let begin = journal.records.len();
+    let mut body = scenarios::plan_body(cluster, &release, &url, OnNodeFailure::RollbackNode);
+    body["strategy"]["rollback_notice"] = json!("2s");
+    leader(cluster).await;
+    let plan = cluster.api.start_plan(&body, &version).await;
+    let plan = plan.map_err(|error| error.to_string())?.to_string();
+    sleep(Duration::from_millis(
+        random.random_range(0..CUT_DELAY_MAX_MS),
+    ))
+    .await;
+
+    let names = cluster.names();
+    let victims: Vec<String> = if all {
+        names
+    } else {
+        vec![names[random.random_range(0..names.len())].clone()]
+    };
+    // This write is acknowledged just before the cut and must survive it.
+    let key = format!("acknowledged-{cut}");
+    let path = "/cluster/join-tokens";
+    let token = cluster.api.post(path, &json!({}), &key, WAIT_TIMEOUT).await;
+    let token = token.map_err(|error| error.to_string())?;
+    journal
+        .fetch_new()
+        .await
+        .map_err(|error| error.to_string())?;
+    let before = journal.records.clone();
+    let terms = terms(cluster).await;
+    let directories: Vec<PathBuf> = victims
+        .iter()
+        .map(|name| host(cluster, name).directory.clone())
+        .collect();
+    disks.cut(&directories).await;
+    for (found, old) in installed(cluster).iter().zip(&old) {
+        if found != old && *found != release.sha256 {
+            return Err(format!(
+                "I9: {found} is neither {old} nor {}",
+                release.sha256
+            ));
+        }
+    }
+    for name in &victims {
+        // The process has exited, so this only clears the testbed's handle.
+        let _ = cluster.host_mut(name).unwrap().kill().await;
+        cluster.start_daemon(name).unwrap();
+    }
+    check_writes_survived(cluster, &before, &plan, &key, &token).await?;
+    check_terms_not_regressed(cluster, &terms).await?;
+    let ends = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: of, to, .. } if of.to_string() == plan && END_STATUSES.contains(&to.as_str()));
+    let ended = stage::wait_for_fact(&mut journal, begin, PLAN_TIMEOUT, ends).await;
+    let ended =
+        ended.map_err(|last| format!("I11: no end within {PLAN_TIMEOUT:?}; last: {last}"))?;
+    let Fact::PlanStatus { to, .. } = ended.fact else {
+        return Err("another fact".to_owned());
+    };
+    stage::wait_all_healthy(cluster, &observer).await;
+    if to == "Paused" {
+        let (path, key) = (format!("/plans/{plan}/cancel"), format!("cancel-{cut}"));
+        let cancelled = cluster
+            .api
+            .post(&path, &json!({}), &key, WAIT_TIMEOUT)
+            .await;
+        cancelled.map_err(|error| error.to_string())?;
+    }
+    Ok(to)
+}
+
+fn installed(cluster: &Cluster) -> Vec<String> {
+    let hosts = cluster.hosts.iter();
+    hosts.map(|host| digest_of(&host.install_path())).collect()
+}
+
+/// Checks that the plan, every journal fact read before the cut, and the response stored for `key`
+/// still exist (I12).
+async fn check_writes_survived(
+    cluster: &Cluster,
+    before: &[Record],
+    plan: &str,
+    key: &str,
+    token: &Value,
+) -> Result<(), String> {
+    leader(cluster).await;
+    let path = format!("/plans/{plan}");
+    let found = cluster.api.get(&path, WAIT_TIMEOUT).await;
+    found.map_err(|error| format!("I12: the plan is gone: {error}"))?;
+    let mut journal = Journal::new(cluster.api.clone());
+    wait_for(WAIT_TIMEOUT, "the journal is read", async || {
+        journal.fetch_new().await.ok()?;
+        (journal.records.len() >= before.len()).then_some(())
+    })
+    .await;
+    for (was, is) in before.iter().zip(&journal.records) {
+        if (was.position, &was.fact) != (is.position, &is.fact) {
+            return Err(format!("I12: {was:?} has become {is:?}"));
+        }
+    }
+    let again = cluster
+        .api
+        .post("/cluster/join-tokens", &json!({}), key, WAIT_TIMEOUT)
+        .await;
+    let again = again.map_err(|error| error.to_string())?;
+    if again["id"] == token["id"] {
+        Ok(())
+    } else {
+        Err(format!("I12: {token} was acknowledged, and now {again}"))
+    }
+}
+
+async fn terms(cluster: &Cluster) -> Vec<u64> {
+    let mut terms = Vec::new();
+    for host in &cluster.hosts {
+        let member = host.ports.api.address();
+        let path = "/cluster?consistency=local";
+        let response = cluster.api.request(&member, "GET", path, None, None).await;
+        terms.push(
+            response
+                .ok()
+                .and_then(|response| response.body["term"].as_u64())
+                .unwrap_or(0),
+        );
+    }
+    terms
+}
+
+/// Checks the externally visible part of I15: no member's term is lower than before the cut.
+async fn check_terms_not_regressed(cluster: &Cluster, before: &[u64]) -> Result<(), String> {
+    let after = wait_for(WAIT_TIMEOUT, "every member answers", async || {
+        let terms = terms(cluster).await;
+        terms.iter().all(|term| *term > 0).then_some(terms)
+    })
+    .await;
+    if after
+        .iter()
+        .zip(before)
+        .all(|(after, before)| after >= before)
+    {
+        Ok(())
+    } else {
+        Err(format!("I15: terms {before:?} became {after:?}"))
+    }
+}

@@ -1,0 +1,247 @@
+//! Tests cluster administration: concurrent rolls in two scopes, restoring a cluster-state backup
+//! into a new cluster, and replacing an administrator.
+
+use std::fs;
+use std::path::Path;
+use std::process::Output;
+
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::journal::Journal;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
+use aegis_updates_testbed::support::wait::wait_until;
+use serde_json::json;
+use tokio::process::Command;
+
+use crate::roll_tracker::assert_all_run;
+
+/// Each scope rolls its own release, and at most one node of the whole cluster is out of service at
+/// a time.
+#[tokio::test(flavor = "multi_thread")]
+async fn two_scopes_roll_at_once_and_share_the_budget() {
+    let cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    wait_until(WAIT_TIMEOUT, "the cluster is healthy", async || {
+        let summary = cluster.api.get("/summary", WAIT_TIMEOUT).await;
+        summary.is_ok_and(|summary| summary["verdict"] == "ok")
+    })
+    .await;
+    for (version, scope, nodes) in [("1.1.0", "payments", "n1"), ("1.2.0", "search", "n2,n3")] {
+        let published = cluster.publish(&Recipe::healthy(version), version).await;
+        let (release, url) = published.unwrap();
+        run_cli_ok(&cluster, "n1", &["scope", "set", scope, "--nodes", nodes]).await;
+        let roll = ["--yes", "roll", version, "--url", &url, "--detach"];
+        let roll = [
+            &roll[..],
+            &["--sha256", &release.sha256, "--scope", scope],
+            &FAST_ROLL_FLAGS[..],
+        ];
+        run_cli_ok(&cluster, "n2", &roll.concat()).await;
+    }
+    let live = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(live["live_plans"], json!(["p-1", "p-2"]));
+    let third = ["--yes", "roll", "1.2.0", "--nodes", "n1", "--detach"];
+    let refused = run_cli(&cluster, "n3", &third).await;
+    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(stderr.contains("plan p-1 is still active"), "{stderr}");
+    wait_until(2 * WAIT_TIMEOUT, "both are done", async || {
+        let now = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
+        now.is_ok_and(|now| now["live_plans"] == json!([]))
+    })
+    .await;
+    let mut journal = Journal::new(cluster.api.clone());
+    journal.fetch_new().await.unwrap();
+    let (mut out, mut most, mut done) = (0, 0, 0);
+    for record in &journal.records {
+        match &record.fact {
+            Fact::Granted { first: true, .. } => out += 1,
+            Fact::SlotFreed { .. } => out -= 1,
+            Fact::PlanStatus { to, .. } if to == "Completed" => done += 1,
+            _ => {}
+        }
+        most = most.max(out);
+    }
+    assert_eq!((done, most, out), (2, 1, 0));
+    drop(observer);
+}
+
+/// Runs a shell command line in `directory`, with the CLI connected to n2.
+async fn shell(cluster: &Cluster, directory: &Path, line: &str) -> Output {
+    let programs = cluster.tools.updater.parent().unwrap().display();
+    let socket = cluster.hosts[1].directory.join("control.sock");
+    let mut bash = Command::new("bash");
+    bash.args(["-eo", "pipefail", "-c", line])
+        .env(
+            "PATH",
+            format!("{programs}:{}", std::env::var("PATH").unwrap()),
+        )
+        .env("AEGIS_UPDATES_CONTROL_SOCKET", socket);
+    bash.current_dir(directory).output().await.unwrap()
+}
+
+/// Returns the line of the backup guide that starts with this text.
+fn documented_command(beginning: &str) -> &'static str {
+    let mut lines = include_str!("../../docs/guides/backup-and-restore.md").lines();
+    lines.find(|line| line.starts_with(beginning)).unwrap()
+}
+
+/// Backs up `lost` and restores it into `new` with the guide's own commands, which encrypt with
+/// `age`.
+async fn restore_through_age(lost: &Cluster, new: &Cluster) {
+    let place = &lost.hosts[0].directory;
+    let works = async |cluster, line: &str| {
+        let done = shell(cluster, place, line).await;
+        assert!(done.status.success(), "{line}: {done:?}");
+    };
+    works(lost, "age-keygen -o key.txt; age-keygen -o other.txt").await;
+    let save = documented_command("aegis-updates cluster backup | age");
+    works(
+        lost,
+        &save.replace("age1YOURPUBLICKEY", "$(age-keygen -y key.txt)"),
+    )
+    .await;
+    let archive = fs::read(place.join("new.age")).unwrap();
+    let text = String::from_utf8_lossy(&archive);
+    assert!(text.starts_with("age-encryption.org/") && !text.contains("search"));
+    fs::write(place.join("cut.age"), &archive[..archive.len() - 1]).unwrap();
+    let restore = documented_command("age -d").replace("2026-12-22", "new");
+    for (good, bad) in [("key.txt", "other.txt"), ("new.age", "cut.age")] {
+        let refused = shell(new, place, &restore.replace(good, bad)).await;
+        assert_eq!(refused.status.code(), Some(2), "{bad}: {refused:?}");
+    }
+    works(new, &restore).await;
+}
+
+/// Tokens and scopes survive the loss of all hosts through a cluster-state backup.
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_restores_state_into_a_new_cluster() {
+    let lost = stage::cluster().await;
+    let published = lost.publish(&Recipe::healthy("1.1.0"), "server").await;
+    let (release, url) = published.unwrap();
+    let at = |name: &str| lost.hosts[0].directory.join(name).display().to_string();
+    let created = ["token", "create", "--role", "operator", "--id", "dora"];
+    fs::write(at("dora"), run_cli(&lost, "n1", &created).await.stdout).unwrap();
+    run_cli_ok(&lost, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
+    let backup = run_cli(&lost, "n2", &["cluster", "backup"]).await;
+    assert!(backup.status.success(), "{backup:?}");
+    let text = String::from_utf8(backup.stdout).unwrap();
+    fs::write(at("whole"), &text).unwrap();
+    fs::write(
+        at("changed"),
+        text.replacen("\"value\":\"g", "\"value\":\"h", 1),
+    )
+    .unwrap();
+
+    let new = stage::cluster().await;
+    let observer = stage::observe(&new).await;
+    let restore = async |name: &str| {
+        let file = at(name);
+        run_cli(&new, "n3", &["--yes", "cluster", "restore", &file]).await
+    };
+    let refused = restore("changed").await;
+    assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+    if Command::new("age").arg("--version").output().await.is_ok() {
+        restore_through_age(&lost, &new).await;
+    } else {
+        println!("skipped: the encrypted archive needs age");
+        run_cli_ok(&new, "n3", &["--yes", "cluster", "restore", &at("whole")]).await;
+    }
+    let roll = ["--yes", "--token-file", &at("dora"), "roll", "1.1.0"].map(str::to_owned);
+    let roll: Vec<&str> = roll.iter().map(String::as_str).collect();
+    let from = [
+        "--url",
+        &url,
+        "--sha256",
+        &release.sha256,
+        "--scope",
+        "search",
+    ];
+    run_cli_ok(
+        &new,
+        "n1",
+        &[&roll[..], &from, &FAST_ROLL_FLAGS[..]].concat(),
+    )
+    .await;
+    let rest = ["--nodes", "n1,n3"];
+    run_cli_ok(
+        &new,
+        "n1",
+        &[&roll[..], &from[..4], &rest, &FAST_ROLL_FLAGS[..]].concat(),
+    )
+    .await;
+    assert_all_run(&new, &observer, &release).await;
+    // A second restore is rejected, because the new cluster now has its own history.
+    let again = restore("whole").await;
+    assert_eq!(again.status.code(), Some(3), "{again:?}");
+}
+
+/// Two approvers sign an administrator's replacement, which needs no consent from that
+/// administrator and locks them out.
+#[tokio::test(flavor = "multi_thread")]
+async fn approvers_replace_an_administrator() {
+    let cluster = stage::cluster().await;
+    let at = |name: &str| cluster.hosts[0].directory.join(name).display().to_string();
+    for person in ["anna", "ben"] {
+        run_cli_ok(&cluster, "n1", &["release", "keygen", &at(person)]).await;
+        let key = format!("{}.pub", at(person));
+        let create = [
+            "token", "create", "--role", "approver", "--id", person, "--key", &key,
+        ];
+        run_cli_ok(&cluster, "n1", &create).await;
+    }
+    for person in ["mallory", "dora"] {
+        let create = ["token", "create", "--role", "admin", "--id", person];
+        let created = run_cli(&cluster, "n1", &create).await;
+        fs::write(at(person), created.stdout).unwrap();
+    }
+    let as_mallory = ["--yes", "--token-file", &at("mallory")].map(str::to_owned);
+    let as_mallory: Vec<&str> = as_mallory.iter().map(String::as_str).collect();
+    run_cli_ok(
+        &cluster,
+        "n2",
+        &[&as_mallory[..], &["token", "list"]].concat(),
+    )
+    .await;
+    let mut signatures = Vec::new();
+    for person in ["anna", "ben"] {
+        let sign = [
+            "--yes",
+            "admin",
+            "sign",
+            "mallory",
+            "--with",
+            "dora",
+            "--key",
+            &at(person),
+        ];
+        let signed = run_cli(&cluster, "n2", &sign).await;
+        signatures.push(String::from_utf8(signed.stdout).unwrap().trim().to_owned());
+    }
+    let replace = [
+        "admin",
+        "replace",
+        "mallory",
+        "--with",
+        "dora",
+        "--signature",
+    ];
+    let [one, other] = &signatures[..] else {
+        panic!("two signed");
+    };
+    let few = run_cli(&cluster, "n3", &[&replace[..], &[one]].concat()).await;
+    assert_eq!(few.status.code(), Some(4), "{few:?}");
+    let both = [&replace[..], &[one, "--signature", other]].concat();
+    run_cli_ok(&cluster, "n3", &both).await;
+    let refused = run_cli(
+        &cluster,
+        "n2",
+        &[&as_mallory[..], &["token", "list"]].concat(),
+    )
+    .await;
+    assert_eq!(refused.status.code(), Some(4), "{refused:?}");
+    let revenge = [&as_mallory[..], &["token", "revoke", "dora"]].concat();
+    let refused = run_cli(&cluster, "n1", &revenge).await;
+    assert_eq!(refused.status.code(), Some(4), "{refused:?}");
+}

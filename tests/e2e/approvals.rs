@@ -1,0 +1,294 @@
+//! Tests plan approvals in a scope with named approvers (a managed quorum), and cache reads on a
+//! member without a quorum.
+
+use std::path::Path;
+use std::process::Output;
+use std::time::Duration;
+
+use aegis_updates_api::scopes::ScopeKind;
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_core::state_machine::scope_status::{Residency, Transition};
+use aegis_updates_host::trust::keys;
+use aegis_updates_testbed::api::Api;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::{Recipe, Release};
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{
+    FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok, scope_status,
+};
+use aegis_updates_testbed::support::wait::wait_until;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use crate::roll_tracker::NAMES;
+use crate::signed_releases::{summary, versions};
+
+/// How long one approver withholds approval. Longer than any of the daemon's own timeouts.
+const APPROVAL_DELAY: Duration = Duration::from_secs(60);
+/// Interval between attempts to start the plan without that approval.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// An approver, with the paths of their token file and signing key.
+pub struct Approver {
+    pub token: String,
+    pub key: String,
+}
+
+impl Approver {
+    pub async fn new(cluster: &Cluster, name: &str) -> Self {
+        let at = cluster.hosts[0].directory.join(name);
+        let key = at.display().to_string();
+        run_cli_ok(cluster, "n1", &["release", "keygen", &key]).await;
+        let public = format!("{key}.pub");
+        let create = [
+            "token", "create", "--role", "approver", "--id", name, "--key", &public,
+        ];
+        let created = run_cli(cluster, "n1", &create).await;
+        assert!(created.status.success(), "{created:?}");
+        let token = format!("{key}.token");
+        std::fs::write(&token, &created.stdout).unwrap();
+        Self { token, key }
+    }
+
+    async fn approve_with_cli(&self, cluster: &Cluster) -> Output {
+        let approve = ["plan", "approve", "p-1", "--key", &self.key];
+        let words = [&["--yes", "--token-file", &self.token], &approve[..]].concat();
+        run_cli(cluster, "n2", &words).await
+    }
+
+    pub fn api(&self, cluster: &Cluster) -> Api {
+        let token = std::fs::read_to_string(&self.token).unwrap();
+        Api {
+            token: token.trim().to_owned(),
+            ..cluster.api.clone()
+        }
+    }
+
+    /// Builds a signed approval request, as an external program would.
+    pub async fn sign_approval(
+        &self,
+        cluster: &Cluster,
+        plan: &str,
+        revision: u64,
+        of: &Release,
+    ) -> Value {
+        let shown = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+        let (
+            id,
+            Release {
+                version, sha256, ..
+            },
+        ) = (shown["cluster"].as_str().unwrap(), of);
+        let statement = format!(
+            "aegis-updates: I approve\ncluster {id}\nplan {plan}\nrevision {revision}\n\
+             version {version}\nsha256 {sha256}\n"
+        );
+        let signature = keys::signature(Path::new(&self.key), statement.as_bytes()).await;
+        json!({ "revision": revision, "signature": Base64::from(signature.unwrap()) })
+    }
+
+    /// Submits an approval of p-1. Returns the error message if it is rejected.
+    async fn submit_approval(
+        &self,
+        cluster: &Cluster,
+        approval: &Value,
+        key: &str,
+    ) -> Option<String> {
+        let api = self.api(cluster);
+        let answer = api.post("/plans/p-1/approvals", approval, key, WAIT_TIMEOUT);
+        answer.await.err().map(|refused| refused.to_string())
+    }
+}
+
+async fn set_approvers(cluster: &Cluster, scope: &str, nodes: &str, approvers: &str) {
+    let set = [
+        "scope",
+        "set",
+        scope,
+        "--nodes",
+        nodes,
+        "--approvers",
+        approvers,
+    ];
+    run_cli_ok(cluster, "n1", &set).await;
+}
+
+/// Creates p-1 for the scope `payments`. The plan then waits for approvals.
+async fn propose_plan(cluster: &Cluster) -> Release {
+    let recipe = Recipe::healthy("1.1.0");
+    let (release, url) = cluster.publish(&recipe, "server").await.unwrap();
+    let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--detach"];
+    let what = ["--sha256", &release.sha256, "--scope", "payments"];
+    let roll = [&roll[..], &what, &FAST_ROLL_FLAGS[..]].concat();
+    // The control socket does not identify the caller, who could be one of the approvers, so a
+    // token is required.
+    let unknown = run_cli(cluster, "n3", &roll).await;
+    let message = String::from_utf8_lossy(&unknown.stderr).into_owned();
+    assert!(message.contains("--token-file"), "{message}");
+    let created = ["token", "create", "--role", "operator", "--id", "dora"];
+    let dora = cluster.hosts[0].directory.join("dora.token");
+    std::fs::write(&dora, run_cli(cluster, "n1", &created).await.stdout).unwrap();
+    let as_dora = ["--token-file", dora.to_str().unwrap()];
+    let rolled = run_cli(cluster, "n3", &[&as_dora, &roll[..]].concat()).await;
+    assert_eq!(rolled.status.code(), Some(13), "{rolled:?}");
+    release
+}
+
+/// Asserts that p-1 cannot start, and that exactly these approvals are missing.
+async fn assert_missing_approvals(cluster: &Cluster, missing: &[&str]) {
+    let early = run_cli(cluster, "n1", &["plan", "execute", "p-1"]).await;
+    let message = String::from_utf8_lossy(&early.stderr).into_owned();
+    assert!(message.contains("not_approved"), "{early:?}");
+    let shown = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(shown["plan"]["approvals_missing"], json!(missing));
+    let scope = scope_status(cluster, "payments").await;
+    assert_eq!(
+        (scope.kind, scope.residency, scope.transition),
+        (
+            ScopeKind::ManagedQuorum,
+            Residency::LegacyOnly,
+            Transition::AwaitingCutover
+        )
+    );
+}
+
+async fn restart_leader(cluster: &mut Cluster) {
+    let leader = cluster.leader().await.unwrap();
+    cluster.host_mut(&leader).unwrap().kill().await.unwrap();
+    wait_until(WAIT_TIMEOUT, "another leads", async || {
+        cluster.leader().await.is_ok_and(|now| now != leader)
+    })
+    .await;
+    cluster.start_daemon(&leader).unwrap();
+    cluster.wait_for_api(&leader).await.unwrap();
+}
+
+/// Checks that only current approvers of the scope can approve, and only for the current revision.
+///
+/// Anna, Ben and Carl approve for `payments`, Erik for `search`, and Frank for no scope. Returns
+/// Ben, whose approval is the only one still missing.
+async fn check_invalid_approvals(cluster: &Cluster) -> Approver {
+    let anna = Approver::new(cluster, "anna").await;
+    let ben = Approver::new(cluster, "ben").await;
+    let carl = Approver::new(cluster, "carl").await;
+    let erik = Approver::new(cluster, "erik").await;
+    let frank = Approver::new(cluster, "frank").await;
+    set_approvers(cluster, "payments", "n1,n2", "anna,ben,carl").await;
+    set_approvers(cluster, "search", "n3", "erik").await;
+    let release = propose_plan(cluster).await;
+    let signed =
+        async |by: &Approver, revision| by.sign_approval(cluster, "p-1", revision, &release).await;
+
+    let older = signed(&ben, 1).await;
+    assert_eq!(ben.submit_approval(cluster, &older, "first").await, None);
+    assert_missing_approvals(cluster, &["anna", "carl"]).await;
+    run_cli_ok(cluster, "n1", &["plan", "edit", "p-1", "--soak", "500ms"]).await;
+    assert_missing_approvals(cluster, &["anna", "ben", "carl"]).await;
+    let carls = signed(&carl, 2).await;
+    assert_eq!(carl.submit_approval(cluster, &carls, "second").await, None);
+    assert_missing_approvals(cluster, &["anna", "ben"]).await;
+    run_cli_ok(cluster, "n1", &["--yes", "token", "revoke", "carl"]).await;
+
+    let relabelled = json!({ "revision": 2, "signature": older["signature"] });
+    let (outsider, foreign) = (
+        "can approve plans for these nodes (not_an_approver)",
+        "or this plan (not_an_approver)",
+    );
+    for (what, who, approval, refusal) in [
+        ("a-non-member", &frank, signed(&frank, 2).await, outsider),
+        ("of-another-scope", &erik, signed(&erik, 2).await, outsider),
+        (
+            "a-revoked-member",
+            &carl,
+            carls.clone(),
+            "revoked (unauthorized)",
+        ),
+        ("through-another-member", &ben, carls, foreign),
+        ("an-older-revision", &ben, older, "(revision_mismatch)"),
+        ("called-the-newest", &ben, relabelled, foreign),
+    ] {
+        let message = who
+            .submit_approval(cluster, &approval, what)
+            .await
+            .expect(what);
+        println!("{what}: {message}");
+        assert!(message.ends_with(refusal), "{what}: {message}");
+    }
+    let approved = anna.approve_with_cli(cluster).await;
+    assert!(approved.status.success(), "{approved:?}");
+    // Revoking Carl's token voided his approval. The scope requires it until he is removed from the
+    // approvers.
+    assert_missing_approvals(cluster, &["ben", "carl"]).await;
+    set_approvers(cluster, "payments", "n1,n2", "anna,ben").await;
+    ben
+}
+
+/// A plan that lacks one approval stays pending for a minute and across a leader change, then runs
+/// once it is approved.
+#[tokio::test(flavor = "multi_thread")]
+async fn plan_waits_for_last_approver() {
+    let mut cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let processes = || NAMES.map(|name| observer.observations().running(name).unwrap().instance);
+    let before = processes();
+    let ben = check_invalid_approvals(&cluster).await;
+
+    let since = Instant::now();
+    assert_missing_approvals(&cluster, &["ben"]).await;
+    restart_leader(&mut cluster).await;
+    while since.elapsed() < APPROVAL_DELAY {
+        sleep(RETRY_INTERVAL).await;
+        assert_missing_approvals(&cluster, &["ben"]).await;
+    }
+    assert_eq!(processes(), before);
+    println!(
+        "it waited {:?}, and the same processes run",
+        since.elapsed()
+    );
+
+    let approved = ben.approve_with_cli(&cluster).await;
+    assert!(approved.status.success(), "{approved:?}");
+    run_cli_ok(&cluster, "n1", &["plan", "execute", "p-1", "--watch"]).await;
+    assert_eq!(
+        versions(&summary(&cluster).await),
+        ["1.1.0", "1.1.0", "1.0.0"]
+    );
+    let scope = scope_status(&cluster, "payments").await;
+    assert_eq!(
+        (scope.residency, scope.transition),
+        (Residency::TargetOnly, Transition::Idle)
+    );
+    assert_eq!(processes()[2], before[2]);
+}
+
+/// The member's state may be stale, so it cannot know whether the value has been invalidated.
+#[tokio::test(flavor = "multi_thread")]
+async fn isolated_member_serves_no_cached_value() {
+    let mut cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    run_cli_ok(
+        &cluster,
+        "n1",
+        &["cache", "set", "row", "old", "--epoch", "7"],
+    )
+    .await;
+    run_cli_ok(&cluster, "n1", &["cache", "get", "row"]).await;
+    for host in &mut cluster.hosts[1..] {
+        host.kill().await.unwrap();
+    }
+    for question in [
+        &["cache", "get", "row"][..],
+        &["cache", "valid", "row", "--epoch", "7"],
+    ] {
+        let output = run_cli(&cluster, "n1", question).await;
+        assert!(
+            !output.status.success() && output.stdout.is_empty(),
+            "{output:?}"
+        );
+        let message = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(
+            message.contains("error:") && !message.contains("yes"),
+            "{message}"
+        );
+    }
+}

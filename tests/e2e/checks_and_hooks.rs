@@ -1,0 +1,150 @@
+//! Tests the checks and hooks in a host's configuration. A failing check rolls the release back, a
+//! check without a result blocks the roll, and hooks run when a node is drained and when it returns
+//! to rotation.
+
+use std::fs;
+use std::path::Path;
+use std::process::Output;
+
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::support::wait::wait_for;
+use serde_json::json;
+
+use crate::signed_releases::{summary, versions};
+
+/// A hook that appends one line per call to the file `heard` in the cluster's directory.
+const HOOK: &str = r#"["/bin/sh", "-c", "echo $NODE WHAT >> DIRECTORY/heard"]"#;
+
+/// Longer than the soak plus the health grace period, after which a failing check would have rolled
+/// the node back.
+const MIN_BLOCKED_MS: u64 = 6_000;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_gate_the_roll_and_hooks_run_per_node() {
+    let mut cluster = stage::cluster().await;
+    let directory = cluster.directory().display().to_string();
+    // The origin stands in for Prometheus by serving a file as the query response.
+    let origin = cluster.origin.as_ref().unwrap();
+    let (prometheus, response_file) = (origin.url(""), origin.path("api/v1/query"));
+    let hook = |what| HOOK.replace("WHAT", what).replace("DIRECTORY", &directory);
+    let unset = "[hooks]\nafter_drain = []\nafter_undrain = []";
+    stage::configure(&mut cluster, unset, |_| {
+        let orders = format!("prometheus = \"{prometheus}\"\nquery = \"orders_failed\"\nmost = 0");
+        let smoke = format!(
+            r#"command = ["/bin/sh", "-c", "cat {directory}/complaint && exit 1; exit 0"]"#
+        );
+        let hooks = format!(
+            "after_drain = {}\nafter_undrain = {}\n[hooks.named.migrate]\nbefore = {}\nafter = {}",
+            hook("left"),
+            hook("is back"),
+            hook("prepares"),
+            hook("finishes")
+        );
+        format!("[checks.orders]\n{orders}\n[checks.smoke]\n{smoke}\n\n[hooks]\n{hooks}")
+    })
+    .await;
+    let observer = stage::observe(&cluster).await;
+    let (hook_log, complaint) = (
+        format!("{directory}/heard"),
+        format!("{directory}/complaint"),
+    );
+    let times = |what: &str| {
+        let hook_log = fs::read_to_string(&hook_log).unwrap();
+        hook_log.lines().filter(|line| line.ends_with(what)).count()
+    };
+
+    write_query_response(&response_file, &["0"]);
+    fs::write(&complaint, "orders fail\n").unwrap();
+    let refused = roll(&cluster, "1.1.0", &[]).await;
+    let stdout = String::from_utf8_lossy(&refused.stdout);
+    assert_eq!(refused.status.code(), Some(11), "{refused:?}");
+    assert!(
+        stdout.contains("smoke") && stdout.contains("orders fail"),
+        "{stdout}"
+    );
+    stage::wait_all_healthy(&cluster, &observer).await;
+    assert_eq!(["left", "prepares", "is back"].map(times), [2, 0, 2]);
+
+    write_query_response(&response_file, &[]);
+    fs::remove_file(&complaint).unwrap();
+    fs::write(&hook_log, "").unwrap();
+    let unblock = async {
+        assert_roll_blocked(&cluster).await;
+        write_query_response(&response_file, &["0"]);
+    };
+    let (done, ()) = tokio::join!(roll(&cluster, "1.2.0", &["--hook", "migrate"]), unblock);
+    assert!(done.status.success(), "{done:?}");
+    assert_eq!(
+        ["left", "prepares", "finishes", "is back"].map(times),
+        [3; 4]
+    );
+}
+
+/// Writes a Prometheus query response with these sample values.
+fn write_query_response(file: &Path, values: &[&str]) {
+    let rows = values
+        .iter()
+        .map(|value| json!({ "metric": {}, "value": [1.0, value] }));
+    let data = json!({ "resultType": "vector", "result": rows.collect::<Vec<_>>() });
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::write(
+        file,
+        json!({ "status": "success", "data": data }).to_string(),
+    )
+    .unwrap();
+}
+
+async fn roll(cluster: &Cluster, version: &str, flags: &[&str]) -> Output {
+    let (release, url) = cluster
+        .publish(&Recipe::healthy(version), version)
+        .await
+        .unwrap();
+    let roll = [
+        "--yes",
+        "roll",
+        version,
+        "--url",
+        &url,
+        "--sha256",
+        &release.sha256,
+    ];
+    run_cli(
+        cluster,
+        "n1",
+        &[
+            &roll[..],
+            &["--health-grace", "3s"],
+            flags,
+            &FAST_ROLL_FLAGS,
+        ]
+        .concat(),
+    )
+    .await
+}
+
+/// Asserts that only the first node runs the release, and that the summary reports why the roll is
+/// blocked.
+async fn assert_roll_blocked(cluster: &Cluster) {
+    let held = wait_for(WAIT_TIMEOUT, "a node waits for an answer", async || {
+        let summary = summary(cluster).await;
+        let waits = summary["nodes"].as_array()?.iter().any(|node| {
+            let doing = node["doing"].as_str().unwrap_or_default();
+            doing.contains("check orders returned no result")
+                && node["for_ms"].as_u64() > Some(MIN_BLOCKED_MS)
+        });
+        waits.then_some(summary)
+    });
+    let held = held.await;
+    let mut runs = versions(&held);
+    runs.sort_unstable();
+    assert_eq!(runs, ["1.0.0", "1.0.0", "1.2.0"], "{held}");
+    assert!(
+        held["waits"]
+            .to_string()
+            .contains("the query returned no data"),
+        "{held}"
+    );
+}

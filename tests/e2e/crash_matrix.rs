@@ -1,0 +1,184 @@
+//! The crash matrix. When the journal records that a node entered a step, the test kills that
+//! host's daemon, database or both with SIGKILL. The test restarts the daemon, and the supervisor
+//! restarts the database.
+//!
+//! Each combination (a cell) runs until its plan ends or times out, and is never retried.
+
+use std::time::Duration;
+
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::journal::{Journal, Record};
+use aegis_updates_testbed::observations::Health;
+use aegis_updates_testbed::observer::Observer;
+use aegis_updates_testbed::releases::{Recipe, Release};
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::{scenarios, stage};
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::crash_matrix_cells::{Cell, Role, Victim, cells, default_cells};
+
+/// Maximum time from the kill to the end of the plan.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn twelve_cells() {
+    run(default_cells()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "all 54 cells take most of an hour: `cargo xtask crash-matrix`"]
+async fn every_cell() {
+    run(cells().collect()).await;
+}
+
+/// Runs the cells in order on one cluster, which is replaced after a cell fails.
+async fn run(cells: Vec<Cell>) {
+    let mut table = Vec::new();
+    let mut bad = 0;
+    let mut reusable: Option<Cluster> = None;
+    for (number, cell) in cells.into_iter().enumerate() {
+        let mut cluster = match reusable.take() {
+            Some(cluster) => cluster,
+            None => stage::cluster().await,
+        };
+        let outcome = run_cell(&mut cluster, cell, &format!("1.0.{}", number + 1)).await;
+        let line = match &outcome {
+            Ok(line) => format!("{cell} ok   {line}"),
+            Err(why) => format!("{cell} BAD  {why}"),
+        };
+        println!("{line}");
+        table.push(line);
+        match outcome {
+            Ok(_) => reusable = Some(cluster),
+            Err(_) => bad += 1,
+        }
+    }
+    println!("\nhost       step        killed\n{}", table.join("\n"));
+    assert_eq!(
+        bad,
+        0,
+        "cells that did not end as expected:\n{}",
+        table.join("\n")
+    );
+}
+
+/// Runs one cell, and returns a one-line description of the result.
+async fn run_cell(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<String, String> {
+    let expected = cell.expectation();
+    let observer = stage::observe(cluster).await;
+    let node = target(cluster, cell.role).await;
+    let recipe = Recipe::healthy(version);
+    let (release, url) = stringify_error(cluster.publish(&recipe, version).await)?;
+    let mut journal = Journal::new(cluster.api.clone());
+    stringify_error(journal.fetch_new().await)?;
+    let begin = journal.records.len();
+    let from_ms = cluster.tools.clock.now_ms();
+    let plan = start(cluster, &release, &url, &node).await;
+    let enters = |fact: &Fact| matches!(fact, Fact::StepEntered { node: at, step, .. } if at.as_str() == node && *step == cell.step);
+    stage::wait_for_fact(&mut journal, begin, WAIT_TIMEOUT, enters)
+        .await
+        .map_err(|last| format!("the step was never entered; last: {last}"))?;
+    kill_victim(cluster, &observer, &node, cell.victim).await;
+    let killed_at = Instant::now();
+    let ends = |fact: &Fact| match fact {
+        Fact::PlanStatus { plan: of, to, .. } if *of == plan => {
+            ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"].contains(&to.as_str())
+        }
+        _ => false,
+    };
+    let ended = stage::wait_for_fact(&mut journal, begin, PLAN_TIMEOUT, ends).await;
+    let took = killed_at.elapsed();
+    let (status, why) = match ended {
+        Ok(Record {
+            fact: Fact::PlanStatus { to, detail, .. },
+            ..
+        }) => (to, detail.unwrap_or_default()),
+        Ok(_) => ("another fact".to_owned(), String::new()),
+        Err(last) => return Err(format!("no end within {PLAN_TIMEOUT:?}; last: {last}")),
+    };
+    if status != expected.status {
+        return Err(format!("ended {status}, not {}: {why}", expected.status));
+    }
+    stage::wait_all_healthy(cluster, &observer).await;
+    check_databases(&observer, &node, &release, from_ms, &expected.starts).map(|starts| {
+        format!(
+            "{status} {:.1} s after, {starts} starts",
+            took.as_secs_f64()
+        )
+    })
+}
+
+/// Checks that the node runs the release and that no other database was restarted. Returns the
+/// node's number of starts.
+fn check_databases(
+    observer: &Observer,
+    node: &str,
+    release: &Release,
+    from_ms: u64,
+    allowed: &std::ops::RangeInclusive<usize>,
+) -> Result<usize, String> {
+    let record = observer.observations();
+    for other in ["n1", "n2", "n3"].into_iter().filter(|name| *name != node) {
+        let starts = record.starts(other, from_ms);
+        if starts > 0 {
+            return Err(format!("{other} was started {starts} times"));
+        }
+    }
+    let starts = record.starts(node, from_ms);
+    if !allowed.contains(&starts) {
+        return Err(format!("{starts} starts, not {allowed:?}"));
+    }
+    let version = match record.health_at(node, u64::MAX) {
+        Some(Health::Healthy { version }) => version.clone(),
+        other => return Err(format!("the database is {other:?}")),
+    };
+    if version != release.version {
+        return Err(format!("it runs {version}, not {}", release.version));
+    }
+    Ok(starts)
+}
+
+async fn target(cluster: &Cluster, role: Role) -> String {
+    let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
+        cluster.leader().await.ok()
+    })
+    .await;
+    match role {
+        Role::Leader => leader,
+        Role::Follower => cluster
+            .names()
+            .into_iter()
+            .find(|name| *name != leader)
+            .unwrap(),
+    }
+}
+
+/// Starts a plan for this node only, as soon as no safety check blocks it.
+async fn start(cluster: &Cluster, release: &Release, url: &str, node: &str) -> PlanId {
+    let mut body = scenarios::plan_body(cluster, release, url, OnNodeFailure::RollbackNode);
+    body["nodes"] = json!([node]);
+    let key = format!("create-{}", release.version);
+    cluster.api.start_plan(&body, &key).await.unwrap()
+}
+
+async fn kill_victim(cluster: &mut Cluster, observer: &Observer, node: &str, victim: Victim) {
+    if victim != Victim::Daemon {
+        // There is no process to kill while the database is being restarted.
+        if let Some(process) = observer.observations().running(node) {
+            stage::kill(process.instance.pid);
+        }
+    }
+    if victim != Victim::Database {
+        cluster.host_mut(node).unwrap().kill().await.unwrap();
+        cluster.start_daemon(node).unwrap();
+    }
+}
+
+fn stringify_error<T>(result: Result<T, aegis_updates_testbed::error::Error>) -> Result<T, String> {
+    result.map_err(|error| error.to_string())
+}

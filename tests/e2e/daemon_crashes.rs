@@ -1,0 +1,182 @@
+//! Tests that killing daemons and supervisors affects neither the databases nor their clients.
+
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::time::Duration;
+
+use aegis_updates_testbed::balancer::Balancer;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::cluster::cleanup::processes_under;
+use aegis_updates_testbed::load::{self, Load, Log, Outcome, RequestKind, RequestRecord};
+use aegis_updates_testbed::read_back::read_back;
+use aegis_updates_testbed::scenario_run::{CONNECTIONS, RATE_MIN_PER_S, RATE_PER_S};
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::{wait_for, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
+
+const KILL_COUNT: u32 = 20;
+/// Default time with all daemons down. Longer than any election, lease or health sample age. Set
+/// `HOLD_SECS=60` for a longer run.
+const DEFAULT_DOWNTIME: Duration = Duration::from_secs(20);
+const DOWNTIME_VARIABLE: &str = "HOLD_SECS";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn database_survives_repeated_daemon_kills() {
+    let mut cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let before = observer.observations().running("n2").unwrap().instance;
+    let (_balancer, load) = start_traffic(&cluster).await;
+    let clock = cluster.tools.clock;
+    let mut spans = Vec::new();
+    for _ in 0..KILL_COUNT {
+        let died_us = clock.now_us();
+        cluster.host_mut("n2").unwrap().kill().await.unwrap();
+        wait_for_more_requests(&load).await;
+        let started_us = clock.now_us();
+        cluster.start_daemon("n2").unwrap();
+        cluster.wait_for_api("n2").await.unwrap();
+        wait_for_more_requests(&load).await;
+        spans.extend([died_us..started_us, started_us..clock.now_us()]);
+    }
+    let log = load.finish().await;
+    assert_nothing_failed(&cluster, &log).await;
+    let written = |span: &Range<u64>| {
+        let within = |sent: &&RequestRecord| {
+            sent.kind == RequestKind::Write
+                && sent.backend.as_deref() == Some("n2")
+                && span.contains(&sent.start_us)
+        };
+        log.sent.iter().filter(within).count()
+    };
+    let writes: Vec<usize> = spans.iter().map(written).collect();
+    println!("writes to n2 with its daemon down and up by turns: {writes:?}");
+    assert!(
+        writes.iter().all(|writes| *writes > 0),
+        "the database received no write in one of the intervals: {writes:?}"
+    );
+    let record = observer.finish().await;
+    assert_eq!(
+        record.running("n2").map(|process| process.instance),
+        Some(before)
+    );
+    assert_eq!(cluster.host("n2").unwrap().daemon_starts, KILL_COUNT + 1);
+}
+
+fn is_updater_process(pid: &u32) -> bool {
+    let program = std::fs::read_link(format!("/proc/{pid}/exe"));
+    program.is_ok_and(|path| path.ends_with("aegis-updates"))
+}
+
+/// Stops a host's daemon and supervisor ten times, alternating between SIGKILL and SIGTERM.
+#[tokio::test(flavor = "multi_thread")]
+async fn database_survives_daemon_and_supervisor_kills() {
+    let mut cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let before = observer.observations().running("n2").unwrap().instance;
+    let (_balancer, load) = start_traffic(&cluster).await;
+    for signal in [Signal::KILL, Signal::TERM].repeat(5) {
+        let directory = cluster.host("n2").unwrap().directory.clone();
+        let updater_pids = wait_for(WAIT_TIMEOUT, "the database has a supervisor", async || {
+            let found = processes_under(&directory)
+                .into_iter()
+                .filter(is_updater_process);
+            Some(found.collect::<Vec<u32>>()).filter(|updater_pids| updater_pids.len() > 1)
+        })
+        .await;
+        for pid in updater_pids {
+            let pid = Pid::from_raw(pid.cast_signed()).unwrap();
+            // A short-lived helper process may already have exited.
+            let _ = kill_process(pid, signal);
+        }
+        cluster.host_mut("n2").unwrap().stop().await.unwrap();
+        wait_for_more_requests(&load).await;
+        cluster.start_daemon("n2").unwrap();
+        cluster.wait_for_api("n2").await.unwrap();
+    }
+    assert_nothing_failed(&cluster, &load.finish().await).await;
+    let record = observer.finish().await;
+    assert_eq!(
+        record.running("n2").map(|process| process.instance),
+        Some(before)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn traffic_continues_while_all_daemons_are_down() {
+    let mut cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let (balancer, load) = start_traffic(&cluster).await;
+    for name in cluster.names() {
+        cluster.host_mut(&name).unwrap().kill().await.unwrap();
+    }
+    let hold = std::env::var(DOWNTIME_VARIABLE).ok();
+    let hold = hold.map_or(DEFAULT_DOWNTIME, |text| {
+        Duration::from_secs(text.parse().unwrap())
+    });
+    let clock = cluster.tools.clock;
+    let from_us = clock.now_us();
+    let to_us = from_us + u64::try_from(hold.as_micros()).unwrap();
+    let over = async || clock.now_us() >= to_us;
+    wait_until(hold * 2, "the time without daemons is over", over).await;
+    assert_eq!(balancer.in_rotation().len(), 3);
+    for name in cluster.names() {
+        cluster.start_daemon(&name).unwrap();
+    }
+    for name in cluster.names() {
+        cluster.wait_for_api(&name).await.unwrap();
+    }
+    wait_for_more_requests(&load).await;
+    let log = load.finish().await;
+    assert_nothing_failed(&cluster, &log).await;
+    let meanwhile = |sent: &&RequestRecord| sent.start_us >= from_us && sent.end_us < to_us;
+    let answered = log.sent.iter().filter(meanwhile).count();
+    let rate = answered as f64 / hold.as_secs_f64();
+    println!(
+        "all daemons down for {hold:?} ({DOWNTIME_VARIABLE} sets it): {answered} requests on {CONNECTIONS} connections, {rate:.0}/s, 0 failed"
+    );
+    assert!(rate >= RATE_MIN_PER_S, "only {rate:.0} requests a second");
+    let record = observer.finish().await;
+    assert_eq!(record.processes.len(), 3, "{:#?}", record.processes);
+    assert!(balancer.events().len() == 3, "{:#?}", balancer.events());
+}
+
+/// Waits for enough further requests that each database receives some.
+async fn wait_for_more_requests(load: &Load) {
+    let sent = load.sent();
+    let more = async || load.sent() > sent + 60;
+    wait_until(WAIT_TIMEOUT, "traffic goes on", more).await;
+}
+
+/// Starts a balancer in front of the databases, and a load through it.
+async fn start_traffic(cluster: &Cluster) -> (Balancer, Load) {
+    let backends = cluster.hosts.iter().map(|host| host.backend()).collect();
+    let any = SocketAddr::from(([127, 0, 0, 1], 0));
+    let balancer = Balancer::start(any, backends, cluster.tools.clock)
+        .await
+        .unwrap();
+    let all = async || balancer.in_rotation().len() == 3;
+    wait_until(WAIT_TIMEOUT, "every database is in rotation", all).await;
+    let plan = load::LoadConfig {
+        balancer: balancer.address(),
+        connections: CONNECTIONS,
+        rate_per_s: RATE_PER_S,
+        write_every: load::WRITE_EVERY,
+        prefix: "bystander".to_owned(),
+    };
+    (balancer, Load::start(&plan, cluster.tools.clock))
+}
+
+/// Asserts that no request failed and no acknowledged write was lost.
+async fn assert_nothing_failed(cluster: &Cluster, log: &Log) {
+    let failed: Vec<String> = log
+        .sent
+        .iter()
+        .filter(|sent| matches!(sent.outcome, Outcome::Failed { .. }))
+        .map(ToString::to_string)
+        .collect();
+    assert!(failed.is_empty(), "{failed:#?}");
+    let read = read_back(&log.acknowledged, &cluster.databases()).await;
+    assert!(read.lost.is_empty(), "{:#?}", read.lost);
+    assert!(read.checked > 0);
+}

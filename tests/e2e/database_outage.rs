@@ -1,0 +1,128 @@
+//! Tests a roll during which two of three databases crash repeatedly while all daemons stay up.
+//! This counts as a loss of quorum only if it outlasts the grace period.
+
+use std::collections::BTreeSet;
+use std::future::ready;
+
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_testbed::observer::Observer;
+use aegis_updates_testbed::process::ProcessInstance;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_until;
+use tokio::time::Instant;
+
+use crate::roll_tracker::{NodeOrder, Roll, assert_all_run};
+
+/// Kills per database in the short outage. The supervisor restarts it after 0.5 s and then after 1
+/// s.
+const SHORT_OUTAGE_KILLS: usize = 2;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_outage_of_two_databases_rolls_back() {
+    let cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let mut roll = Roll::begin(&cluster).await;
+    let order = roll.until_second_enters(Step::Soaking).await;
+    let updating_process = process_identity(&observer, &order.updating).unwrap();
+    let dying = [order.updated.clone(), order.last.clone()];
+    let first_kill = Instant::now();
+    let mut killed = BTreeSet::new();
+    let keep_killing = wait_until(2 * WAIT_TIMEOUT, "the loss is found", || {
+        kill_new(&observer, &dying, &mut killed);
+        ready(false)
+    });
+    tokio::select! {
+        () = keep_killing => {}
+        _ = roll.until("the loss is found", |fact| matches!(fact, Fact::QuorumLost { .. })) => {}
+    }
+    let found = first_kill.elapsed();
+    let grace = cluster.tools.timings.quorum_loss_grace.as_duration();
+    assert!(found >= grace, "found after {found:?} already");
+    assert_eq!(
+        process_identity(&observer, &order.updating),
+        Some(updating_process),
+        "a third database was stopped while two were down"
+    );
+    let losses = roll.quorum_losses();
+    println!("found {found:?} after the first death: {losses:?}");
+    assert!(
+        dying.iter().all(|name| losses[0].contains(name.as_str())),
+        "{losses:?}"
+    );
+
+    assert_eq!(
+        roll.wait_for_end().await,
+        "RolledBack",
+        "{:#?}",
+        roll.facts().collect::<Vec<_>>()
+    );
+    assert_all_run(&cluster, &observer, &roll.old).await;
+    assert_updated_nodes_rolled_back(&roll, &order);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn short_outage_of_two_databases_is_tolerated() {
+    let cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let mut roll = Roll::begin(&cluster).await;
+    let order = roll.until_second_enters(Step::Soaking).await;
+    let dying = [order.updated.clone(), order.last.clone()];
+    let mut killed = BTreeSet::new();
+    let first_kill_ms = cluster.tools.clock.now_ms();
+    wait_until(
+        WAIT_TIMEOUT,
+        "both have died as often as they shall",
+        || {
+            if killed.len() < SHORT_OUTAGE_KILLS * dying.len() {
+                kill_new(&observer, &dying, &mut killed);
+            }
+            ready(killed.len() >= SHORT_OUTAGE_KILLS * dying.len())
+        },
+    )
+    .await;
+    let (down, _) = observer
+        .observations()
+        .max_unavailable(first_kill_ms, u64::MAX);
+    assert_eq!(
+        down, 2,
+        "exactly two databases must have been down at the same time"
+    );
+    assert_eq!(
+        roll.wait_for_end().await,
+        "Completed",
+        "{:?}",
+        roll.quorum_losses()
+    );
+    assert_eq!(roll.quorum_losses(), Vec::<String>::new());
+    assert_all_run(&cluster, &observer, &roll.new).await;
+}
+
+fn process_identity(observer: &Observer, name: &str) -> Option<ProcessInstance> {
+    Some(observer.observations().running(name)?.instance)
+}
+
+/// Kills each named database's current process, unless it is already in `killed`.
+fn kill_new(observer: &Observer, names: &[String], killed: &mut BTreeSet<ProcessInstance>) {
+    for process_identity in names
+        .iter()
+        .filter_map(|name| process_identity(observer, name))
+    {
+        if killed.insert(process_identity) {
+            stage::kill(process_identity.pid);
+        }
+    }
+}
+
+/// Asserts that the plan rolled back the two nodes that it had updated, and not the third.
+fn assert_updated_nodes_rolled_back(roll: &Roll, order: &NodeOrder) {
+    let back: BTreeSet<&str> = roll
+        .facts()
+        .filter_map(|fact| match fact {
+            Fact::NodeStatus { node, to, .. } if to == "RolledBack" => Some(node.as_str()),
+            _ => None,
+        })
+        .collect();
+    assert_eq!(back, BTreeSet::from([&*order.updated, &*order.updating]));
+}

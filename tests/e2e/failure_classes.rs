@@ -1,0 +1,271 @@
+//! Tests each failure class by following the runbook for a failed rollout. The plan reports the
+//! class, rolls back automatically or on an operator's command, and leaves its scope idle on the
+//! old release.
+//!
+//! `quorum_lost` is covered in `quorum_loss`, and `release_revoked` in `signed_releases`. No
+//! rollout ends with `partition_required`, which is the class of a node that is partitioned during
+//! a hard fork (see `cutover`).
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_core::plans::strategy::OnNodeFailure::{Pause, RollbackAll};
+use aegis_updates_core::state_machine::scope_status::Transition;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::journal::Journal;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::rules::access_control;
+use aegis_updates_testbed::secrets::Secrets;
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli_ok, scope_status};
+use aegis_updates_testbed::support::wait::wait_until;
+use aegis_updates_testbed::trace::Trace;
+use aegis_updates_testbed::{scenarios, stage};
+use rustix::process::geteuid;
+use serde_json::{Value, json};
+
+use crate::roll_tracker::assert_all_run;
+use crate::rounds::fault_cluster::TIMINGS;
+
+/// Embedded in the adapter's URLs, some of which fail. It must never be leaked.
+const PASSWORD: &str = "correct-horse-battery-staple";
+/// Files at the origin that stand in for the database's endpoints.
+const ROUTES: [&str; 3] = ["drain", "flush", "undrain"];
+
+/// How a test case makes its plan fail.
+#[derive(Debug, Clone, Copy)]
+enum Cause {
+    /// A fault of the reference node.
+    Release(&'static str),
+    /// This endpoint of the database returns 404.
+    Route(&'static str),
+    OtherBytes,
+    NoRoom,
+    /// The new binary next to the installed one is deleted while the node drains.
+    FileRemoved,
+    /// The configured working directory is missing when the database starts.
+    NoWorkingDirectory,
+    /// Nothing fails, but an operator rejects the canary node.
+    Canary,
+}
+
+const CASES: [(Class, Cause, OnNodeFailure); 10] = [
+    (Class::StagingFailed, Cause::OtherBytes, RollbackAll),
+    (Class::DiskFull, Cause::NoRoom, RollbackAll),
+    (Class::DrainFailed, Cause::Route("drain"), RollbackAll),
+    (Class::FlushFailed, Cause::Route("flush"), RollbackAll),
+    (Class::ApplyFailed, Cause::FileRemoved, Pause),
+    (
+        Class::LauncherActivationFailed,
+        Cause::NoWorkingDirectory,
+        Pause,
+    ),
+    (
+        Class::HealthGateFailed,
+        Cause::Release("never-healthy"),
+        RollbackAll,
+    ),
+    (
+        Class::VersionMismatch,
+        Cause::Release("wrong-version"),
+        RollbackAll,
+    ),
+    (Class::RejoinFailed, Cause::Route("undrain"), Pause),
+    (Class::ManualRollbackRequested, Cause::Canary, Pause),
+];
+
+async fn setup() -> Cluster {
+    let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
+    let (origin, root) = (
+        cluster.origin.as_ref().unwrap(),
+        cluster.directory().to_owned(),
+    );
+    let routes = ROUTES.map(|route| {
+        fs::write(origin.path(route), "{}").unwrap();
+        let url = origin
+            .url(route)
+            .replace("//", &format!("//updater:{PASSWORD}@"));
+        format!("{route} = {{ url = \"{url}\" }}")
+    });
+    for host in &cluster.hosts {
+        let removes = "test ! -e $0/remove || rm $1/.database.*";
+        let hook = json!(["sh", "-c", removes, root, host.directory]);
+        let text = fs::read_to_string(host.config_path()).unwrap();
+        let text = text.replace("after_drain = []", &format!("after_drain = {hook}"));
+        fs::write(host.config_path(), text).unwrap();
+    }
+    fs::create_dir(root.join("place")).unwrap();
+    stage::configure(&mut cluster, "adapter = \"aegis\"", |host| {
+        format!(
+            "working_dir = \"{}/place\"\nadapter = \"http\"\n\
+             http = {{ health = {{ url = \"http://{}/health\" }}, {} }}",
+            root.display(),
+            host.ports.database.address(),
+            routes.join(", ")
+        )
+    })
+    .await;
+    stage::create_scope_all(&cluster).await;
+    cluster
+}
+
+/// An injected fault. Dropping it removes the fault.
+enum InjectedFault {
+    None,
+    MovedAside(PathBuf),
+    Made(PathBuf),
+    Mounted(PathBuf),
+}
+
+impl Drop for InjectedFault {
+    fn drop(&mut self) {
+        match self {
+            Self::None => {}
+            Self::MovedAside(path) => fs::rename(path.with_extension("aside"), path).unwrap(),
+            Self::Made(path) => fs::remove_file(path).unwrap(),
+            Self::Mounted(path) => drop(Command::new("umount").arg("-l").arg(path).status()),
+        }
+    }
+}
+
+/// Returns a plan's request body and the fault that makes the plan fail, or `None` if this machine
+/// cannot inject that fault.
+async fn prepare_failing_plan(
+    cluster: &Cluster,
+    version: &str,
+    cause: Cause,
+    on_failure: OnNodeFailure,
+) -> Option<(Value, InjectedFault)> {
+    let recipe = match cause {
+        Cause::Release(fault) => Recipe::faulty(version, fault),
+        _ => Recipe::healthy(version),
+    };
+    let (release, url) = cluster.publish(&recipe, version).await.unwrap();
+    let mut body = scenarios::plan_body(cluster, &release, &url, on_failure);
+    let deadlines = &mut body["strategy"]["deadlines"];
+    // There is no balancer to wait for.
+    for wait in ["drain_grace", "ready_settle", "soak"] {
+        deadlines[wait] = json!("100ms");
+    }
+    (deadlines["verify"], deadlines["rejoin"]) = (json!("6s"), json!("2s"));
+    let aside = |path: PathBuf| {
+        fs::rename(&path, path.with_extension("aside")).unwrap();
+        InjectedFault::MovedAside(path)
+    };
+    let injected = match cause {
+        Cause::Release(_) => InjectedFault::None,
+        Cause::Route(route) => aside(cluster.origin.as_ref().unwrap().path(route)),
+        Cause::NoWorkingDirectory => aside(cluster.directory().join("place")),
+        Cause::OtherBytes => {
+            body["sha256"] = json!("0".repeat(64));
+            InjectedFault::None
+        }
+        Cause::Canary => {
+            body["strategy"]["canary"] = json!(1);
+            InjectedFault::None
+        }
+        Cause::FileRemoved => {
+            fs::write(cluster.directory().join("remove"), "").unwrap();
+            InjectedFault::Made(cluster.directory().join("remove"))
+        }
+        Cause::NoRoom => {
+            let place = cluster.hosts[1].directory.join("updater/artifacts");
+            let mut mount = Command::new("mount");
+            mount
+                .args(["-t", "tmpfs", "-o", "size=64k,mode=700", "tmpfs"])
+                .arg(&place);
+            (geteuid().is_root() && mount.status().ok()?.success())
+                .then(|| InjectedFault::Mounted(place))?
+        }
+    };
+    Some((body, injected))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_failure_class_is_reported_and_rolled_back() {
+    let cluster = setup().await;
+    let observer = stage::observe(&cluster).await;
+    for (number, (class, cause, on_failure)) in CASES.into_iter().enumerate() {
+        let version = format!("1.{}.0", number + 1);
+        let Some((body, injected)) =
+            prepare_failing_plan(&cluster, &version, cause, on_failure).await
+        else {
+            println!("skipped: {class} needs root");
+            continue;
+        };
+        let plan = cluster.api.start_plan(&body, &version).await.unwrap();
+        let shown = async || {
+            let shown = cluster
+                .api
+                .get(&format!("/plans/{plan}"), WAIT_TIMEOUT)
+                .await;
+            shown.unwrap()["plan"].take()
+        };
+        if on_failure == Pause {
+            let waits = async || shown().await["status"] == "Paused";
+            wait_until(WAIT_TIMEOUT, "the plan is paused", waits).await;
+            // The runbook checks the failure class before it acts.
+            let failure = scope_status(&cluster, "all").await.failure;
+            assert_eq!(
+                failure,
+                (class != Class::ManualRollbackRequested).then_some(class)
+            );
+            drop(injected);
+            run_cli_ok(&cluster, "n3", &["--yes", "rollback"]).await;
+        }
+        stage::assert_rolled_back(&cluster, class).await;
+        assert_all_run(&cluster, &observer, &cluster.installed).await;
+        let shown = shown().await;
+        println!("{class}: {} {}", shown["status"], shown["detail"]);
+    }
+    let mut secrets = Secrets::collect(&cluster);
+    secrets.add("the database's password", PASSWORD);
+    let tape = Trace {
+        events: secrets.search(&cluster).await.unwrap(),
+        ..Trace::default()
+    };
+    assert_eq!(access_control::check(&tape), Vec::<String>::new());
+}
+
+/// One daemon is killed before its node is drained, so the other hosts wait until the permit times
+/// out and stop no database.
+#[tokio::test(flavor = "multi_thread")]
+async fn hard_fork_fails_if_a_host_is_unreachable() {
+    let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
+    let observer = stage::observe(&cluster).await;
+    stage::create_scope_all(&cluster).await;
+    let published = cluster.publish(&Recipe::healthy("1.1.0"), "1.1.0").await;
+    let (release, url) = published.unwrap();
+    let mut body = scenarios::plan_body(&cluster, &release, &url, RollbackAll);
+    body["strategy"]["hard_fork"] = json!(true);
+    let deadlines = &mut body["strategy"]["deadlines"];
+    // n2 must be killed within the drain grace period.
+    (deadlines["drain_grace"], deadlines["drain"]) = (json!("6s"), json!("3s"));
+    deadlines["in_flight"] = json!("abort");
+    let from_ms = cluster.tools.clock.now_ms();
+    cluster.api.start_plan(&body, "fork").await.unwrap();
+    let mut journal = Journal::new(cluster.api.clone());
+    let drains = |fact: &Fact| matches!(fact, Fact::StepEntered { node, step: Step::Draining, .. } if node.as_str() == "n2");
+    let drains = stage::wait_for_fact(&mut journal, 0, WAIT_TIMEOUT, drains).await;
+    drains.unwrap();
+    cluster.hosts[1].kill().await.unwrap();
+    let leaves_in_progress =
+        |fact: &Fact| matches!(fact, Fact::PlanStatus { from, .. } if from == "InProgress");
+    let status_change =
+        stage::wait_for_fact(&mut journal, 0, 2 * WAIT_TIMEOUT, leaves_in_progress).await;
+    status_change.unwrap();
+    assert_eq!(
+        scope_status(&cluster, "all").await.transition,
+        Transition::RollingBack
+    );
+    cluster.start_daemon("n2").unwrap();
+    stage::assert_rolled_back(&cluster, Class::Unreachable).await;
+    assert_all_run(&cluster, &observer, &cluster.installed).await;
+    for name in cluster.names() {
+        assert_eq!(observer.observations().starts(&name, from_ms), 0, "{name}");
+    }
+}

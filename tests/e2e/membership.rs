@@ -1,0 +1,279 @@
+//! Tests membership changes: new addresses, lost, removed and replaced hosts, recovery from a
+//! single survivor, and a restart after a long shutdown.
+
+use std::path::Path;
+
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::cluster::host::Host;
+use aegis_updates_testbed::ports::Port;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok};
+use aegis_updates_testbed::support::wait::{wait_for, wait_until};
+use serde_json::{Value, json};
+
+use crate::rounds::host_faults::FAKETIME;
+
+/// Gives the host a new peer port from its next start, as if it had moved to another network.
+/// Returns the new address.
+fn change_peer_address(host: &mut Host) -> String {
+    let before = host.ports.members.address();
+    host.ports.members = Port::lease().unwrap();
+    let now = host.ports.members.address();
+    let text = std::fs::read_to_string(host.config_path()).unwrap();
+    assert!(text.contains(&before), "{text}");
+    std::fs::write(host.config_path(), text.replace(&before, &now)).unwrap();
+    now
+}
+
+/// Creates a join token, which also proves that the cluster accepts writes.
+async fn create_join_token(cluster: &Cluster, key: &str) -> Value {
+    let (path, body) = ("/cluster/join-tokens", json!({}));
+    let create_join_token = cluster.api.post(path, &body, key, WAIT_TIMEOUT).await;
+    create_join_token.unwrap()
+}
+
+/// Waits until the cluster state records this peer address for the member.
+async fn wait_for_peer_address(cluster: &Cluster, name: &str, address: &str) {
+    wait_until(WAIT_TIMEOUT, "the log knows the new address", async || {
+        let Ok(seen) = cluster.api.get("/cluster/members", WAIT_TIMEOUT).await else {
+            return false;
+        };
+        let mut members = seen["members"].as_array().unwrap().iter();
+        members.any(|member| member["node"] == name && member["peer"] == address)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_with_new_address_counts_toward_quorum() {
+    let mut cluster = stage::cluster().await;
+    let leader = cluster.leader().await.unwrap();
+    let moved = cluster.names().into_iter().find(|name| *name != leader);
+    let moved = moved.unwrap();
+    cluster.host_mut(&moved).unwrap().stop().await.unwrap();
+    let address = change_peer_address(cluster.host_mut(&moved).unwrap());
+    cluster.start_daemon(&moved).unwrap();
+    wait_for_peer_address(&cluster, &moved, &address).await;
+    // With the leader down, the majority needs the moved member.
+    cluster.host_mut(&leader).unwrap().kill().await.unwrap();
+    create_join_token(&cluster, "after").await;
+}
+
+/// After every address changes, running `cluster moved` on one host for each other node restores
+/// the quorum.
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_moved_reconnects_hosts_after_all_addresses_change() {
+    let mut cluster = stage::cluster().await;
+    let names = cluster.names();
+    let mut addresses = Vec::new();
+    for name in &names {
+        let host = cluster.host_mut(name).unwrap();
+        host.stop().await.unwrap();
+        addresses.push(change_peer_address(host));
+    }
+    for name in &names {
+        cluster.start_daemon(name).unwrap();
+    }
+    for name in &names {
+        cluster.wait_for_api(name).await.unwrap();
+    }
+    for (name, address) in names.iter().zip(&addresses).skip(1) {
+        run_cli_ok(&cluster, &names[0], &["cluster", "moved", name, address]).await;
+    }
+    create_join_token(&cluster, "after").await;
+    for (name, address) in names.iter().zip(&addresses) {
+        wait_for_peer_address(&cluster, name, address).await;
+    }
+}
+
+fn has_ca_key(directory: &Path) -> bool {
+    directory.join("updater/tls/ca.key").exists()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_host_joins_after_first_host_is_lost() {
+    let mut cluster = stage::cluster().await;
+    let root = cluster.directory().to_owned();
+    wait_until(WAIT_TIMEOUT, "every voter holds the CA's key", async || {
+        let mut names = cluster.names().into_iter();
+        names.all(|name| has_ca_key(&root.join(name)))
+    })
+    .await;
+    cluster.host_mut("n1").unwrap().kill().await.unwrap();
+    std::fs::remove_dir_all(root.join("n1/updater")).unwrap();
+    let member = cluster.host("n2").unwrap().ports.api.address();
+    wait_for(WAIT_TIMEOUT, "it is removed", async || {
+        let path = "/cluster/members/n1";
+        let removed = cluster
+            .api
+            .request(&member, "DELETE", path, None, Some("remove"));
+        removed.await.ok()?.status.is_success().then_some(())
+    })
+    .await;
+
+    add_host(&mut cluster, "n4").await;
+    wait_for_voters(&cluster, 3).await;
+}
+
+/// Creates a host with its own database, and joins it to the cluster.
+async fn add_host(cluster: &mut Cluster, name: &str) {
+    let root = cluster.directory().to_owned();
+    let host = Host::new(&root, name).unwrap();
+    let peers: Vec<String> = cluster.databases().into_values().collect();
+    host.configure(&cluster.tools.timings, &peers, "http://127.0.0.1/")
+        .unwrap();
+    cluster.installed.copy(&host.install_path()).await.unwrap();
+    cluster.hosts.push(host);
+    join_cluster(cluster, name).await;
+}
+
+/// Runs `cluster join` on the host as documented, and starts its daemon.
+async fn join_cluster(cluster: &mut Cluster, name: &str) {
+    let host = cluster.host(name).unwrap();
+    let (file, config) = (host.directory.join("join-token"), host.config_path());
+    let token = create_join_token(cluster, &format!("join-{name}")).await;
+    std::fs::write(&file, token["secret"].as_str().unwrap()).unwrap();
+    let (config, file) = (config.to_str().unwrap(), file.to_str().unwrap());
+    let join = [
+        "cluster",
+        "join",
+        "--config",
+        config,
+        "--join-token-file",
+        file,
+    ];
+    run_cli_ok(cluster, name, &join).await;
+    cluster.start_daemon(name).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_host_rejoins_without_database_restart() {
+    let mut cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    wait_for_voters(&cluster, 3).await;
+    let life = || {
+        observer
+            .observations()
+            .running("n2")
+            .map(|process| process.instance)
+    };
+    let before = life();
+    run_cli_ok(&cluster, "n3", &["cluster", "remove", "n2", "--yes"]).await;
+    cluster.host_mut("n2").unwrap().stop().await.unwrap();
+    join_cluster(&mut cluster, "n2").await;
+    wait_for_voters(&cluster, 3).await;
+    cluster.wait_for_api("n2").await.unwrap();
+    assert!(before.is_some());
+    assert_eq!(life(), before, "the database must not have been restarted");
+}
+
+async fn wait_for_voters(cluster: &Cluster, count: usize) {
+    wait_until(
+        WAIT_TIMEOUT,
+        "the cluster has the expected number of voters",
+        async || {
+            let seen = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
+            seen.is_ok_and(|seen| seen["voters"].as_array().unwrap().len() == count)
+        },
+    )
+    .await;
+}
+
+/// Two of three hosts are lost, so the survivor runs `cluster recover` and two new hosts join it.
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_recovers_from_single_survivor() {
+    let mut cluster = stage::cluster().await;
+    let root = cluster.directory().to_owned();
+    wait_until(WAIT_TIMEOUT, "every voter holds the CA's key", async || {
+        has_ca_key(&root.join("n3"))
+    })
+    .await;
+    create_join_token(&cluster, "before").await;
+    cluster.host_mut("n3").unwrap().kill().await.unwrap();
+    let config = root.join("n3/config.toml");
+    let recover = [
+        "cluster",
+        "recover",
+        "--yes",
+        "--config",
+        config.to_str().unwrap(),
+    ];
+    // Recovery must fail while the other members are up, or it would create a second cluster.
+    let refused = run_cli(&cluster, "n3", &recover).await;
+    assert!(!refused.status.success(), "the others are there");
+    for lost in ["n1", "n2"] {
+        cluster.host_mut(lost).unwrap().kill().await.unwrap();
+        std::fs::remove_dir_all(root.join(lost).join("updater")).unwrap();
+    }
+    run_cli_ok(&cluster, "n3", &recover).await;
+    cluster.start_daemon("n3").unwrap();
+    create_join_token(&cluster, "after").await;
+    for lost in ["n1", "n2"] {
+        run_cli_ok(&cluster, "n3", &["cluster", "remove", lost, "--yes"]).await;
+    }
+    for new in ["n4", "n5"] {
+        add_host(&mut cluster, new).await;
+    }
+    wait_for_voters(&cluster, 3).await;
+    let seen = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(seen["incarnation"], 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_replace_swaps_the_leader_for_a_new_member() {
+    let mut cluster = stage::cluster().await;
+    wait_for_voters(&cluster, 3).await;
+    add_host(&mut cluster, "n4").await;
+    let leader = cluster.leader().await.unwrap();
+    wait_for(WAIT_TIMEOUT, "the new one has caught up", async || {
+        let replace = ["cluster", "replace", &leader, "--with", "n4", "--yes"];
+        let done = run_cli(&cluster, &leader, &replace).await;
+        done.status.success().then_some(())
+    })
+    .await;
+    wait_for_voters(&cluster, 3).await;
+    let seen = cluster
+        .api
+        .get("/cluster/members", WAIT_TIMEOUT)
+        .await
+        .unwrap();
+    let members = seen["members"].as_array().unwrap();
+    let role = |name: &str| {
+        members
+            .iter()
+            .find(|member| member["node"] == name)
+            .map(|found| found["role"].clone())
+    };
+    assert_eq!(role("n4"), Some(json!("voter")));
+    assert_eq!(role(&leader), None);
+}
+
+/// Only tokens have expired after 400 days, and a host can create new ones.
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_restarts_after_400_days() {
+    if !Path::new(FAKETIME).exists() {
+        println!("skipped: needs libfaketime");
+        return;
+    }
+    let mut cluster = stage::cluster().await;
+    let environment = [
+        ("LD_PRELOAD", FAKETIME),
+        ("FAKETIME", "+400d"),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+    ];
+    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    for name in cluster.names() {
+        cluster.host_mut(&name).unwrap().stop().await.unwrap();
+    }
+    cluster.tools.environment.extend(environment);
+    for name in cluster.names() {
+        cluster.start_daemon(&name).unwrap();
+    }
+    let late = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
+    assert!(late.is_err(), "the token must have expired");
+    wait_until(WAIT_TIMEOUT, "a host admits others", async || {
+        let admits = run_cli(&cluster, "n2", &["cluster", "join-token"]).await;
+        admits.status.success()
+    })
+    .await;
+}

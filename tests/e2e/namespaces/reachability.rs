@@ -1,0 +1,92 @@
+//! Tests the test network itself: partitions drop packets, other paths keep working, and nothing is
+//! left behind.
+
+use std::net::UdpSocket;
+use std::process::Command;
+
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_until;
+
+use super::network::Network;
+
+/// No process listens on this port, so each datagram increments the receiver's `NoPorts` counter.
+const PORT: u16 = 9;
+
+#[tokio::test]
+async fn partition_drops_only_the_blocked_paths() {
+    let Some(net) = Network::create(&["a", "b", "c"]) else {
+        return;
+    };
+    assert_reachable(&net, "a", "b").await;
+    net.block_direction("a", "b");
+    assert!(is_dropped(&net, "a", "b").await);
+    for (from, to) in [("b", "a"), ("a", "c"), ("c", "b")] {
+        assert_reachable(&net, from, to).await;
+    }
+    net.heal();
+    assert_reachable(&net, "a", "b").await;
+    net.cut_off("a");
+    assert!(is_dropped(&net, "a", "b").await);
+    assert_reachable(&net, "c", "b").await;
+    net.heal();
+    assert_reachable(&net, "a", "b").await;
+    let names = net.names();
+    assert_eq!(present(&names).len(), names.len());
+    drop(net);
+    assert_eq!(present(&names), Vec::<String>::new());
+}
+
+async fn assert_reachable(net: &Network, from: &str, to: &str) {
+    let before = received_count(net, to);
+    send(net, from, to);
+    let what = format!("a datagram from {from} reaches {to}");
+    wait_until(WAIT_TIMEOUT, &what, async || {
+        received_count(net, to) > before
+    })
+    .await;
+}
+
+/// Returns whether a datagram from `from` to `to` is lost, that is, has not arrived by the time two
+/// later ones from this process have.
+pub async fn is_dropped(net: &Network, from: &str, to: &str) -> bool {
+    let before = received_count(net, to);
+    send(net, from, to);
+    let own = UdpSocket::bind((net.own_address(), 0)).unwrap();
+    for count in 1..=2 {
+        own.send_to(b"x", (net.address(to), PORT)).unwrap();
+        let what = format!("a datagram reaches {to}");
+        wait_until(WAIT_TIMEOUT, &what, async || {
+            received_count(net, to) >= before + count
+        })
+        .await;
+    }
+    received_count(net, to) == before + 2
+}
+
+fn received_count(net: &Network, host: &str) -> u64 {
+    net.counter(host, "Udp:", "NoPorts")
+}
+
+fn send(net: &Network, from: &str, to: &str) {
+    let [enter, namespace] = net.enter(from).try_into().unwrap();
+    let script = format!("echo > /dev/udp/{}/{PORT}", net.address(to));
+    let mut command = Command::new(enter);
+    // The send must succeed even in a partition. Delivery is checked at the receiver.
+    let sent = command.args([&namespace, "bash", "-c", &script]).status();
+    assert!(sent.unwrap().success(), "{from} got a send error");
+}
+
+/// Returns those of `names` that exist as a namespace or device.
+fn present(names: &[String]) -> Vec<String> {
+    let output = |arguments: &[&str]| {
+        let output = Command::new("ip").args(arguments).output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    let there = output(&["netns", "list"]) + &output(&["-brief", "link"]);
+    let there: Vec<&str> = there
+        .lines()
+        .filter_map(|line| line.split([' ', '@']).next())
+        .collect();
+    let found = names.iter().filter(|name| there.contains(&name.as_str()));
+    found.cloned().collect()
+}

@@ -1,0 +1,142 @@
+//! Tests the commands that correct a plan: `plan edit`, `plan supersede`, and cutover and rollback
+//! by scope name.
+
+use std::time::Duration;
+
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
+use aegis_updates_testbed::support::wait::wait_until;
+
+use crate::roll_tracker::assert_all_run;
+
+/// Runs the CLI on n2, and returns the exit code and all output.
+async fn run_and_capture(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
+    let done = run_cli(cluster, "n2", arguments).await;
+    let text = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
+    println!("$ aegis-updates {}\n{text}", arguments.join(" "));
+    (done.status.code().unwrap(), text)
+}
+
+/// The origin accepts connections but never responds, so the plan's URL is edited, first with a
+/// typo and then to a mirror.
+#[tokio::test(flavor = "multi_thread")]
+async fn plan_edit_switches_hung_download_to_mirror() {
+    let cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let published = cluster.publish(&Recipe::healthy("1.1.0"), "hangs").await;
+    let (release, url) = published.unwrap();
+    let origin = cluster.origin.as_ref().unwrap();
+    std::fs::copy(origin.path("hangs"), origin.path("mirror")).unwrap();
+    let create = ["plan", "create", "1.1.0", "--url", &url];
+    let create = [
+        &create[..],
+        &["--sha256", &release.sha256],
+        &FAST_ROLL_FLAGS[..],
+    ]
+    .concat();
+    run_cli_ok(&cluster, "n1", &create).await;
+    origin.block_downloads(Some("hangs"));
+    run_cli_ok(&cluster, "n1", &["plan", "execute", "p-1"]).await;
+    wait_until(WAIT_TIMEOUT, "all fetch", async || {
+        let shown = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
+        let nodes = &shown["plan"]["node_statuses"];
+        ["n1", "n2", "n3"]
+            .iter()
+            .all(|node| nodes[node] == "Staging")
+    })
+    .await;
+
+    let (code, text) =
+        run_and_capture(&cluster, &["plan", "edit", "--url", &origin.url("miror")]).await;
+    assert!(code == 3 && text.contains("404"), "{text}");
+    let (code, text) =
+        run_and_capture(&cluster, &["plan", "edit", "--url", &origin.url("mirror")]).await;
+    assert_eq!(code, 0, "{text}");
+    // The timeout must be under 15 s, after which the hosts would abandon the first URL anyway.
+    let has_staged = async || {
+        let shown = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
+        shown["plan"]["node_statuses"]["n1"] != "Staging"
+    };
+    wait_until(Duration::from_secs(10), "n1 has it", has_staged).await;
+    let (code, text) = run_and_capture(&cluster, &["watch", "p-1", "--timeout", "1m"]).await;
+    assert_eq!(code, 0, "{text}");
+    assert_all_run(&cluster, &observer, &release).await;
+    let (_, text) = run_and_capture(&cluster, &["plan", "diff", "p-1"]).await;
+    assert!(
+        text.contains("/mirror") && !text.contains("miror"),
+        "{text}"
+    );
+}
+
+/// The `scope` subcommands find the scope's plan, and affect no node outside the scope.
+#[tokio::test(flavor = "multi_thread")]
+async fn scope_cutover_and_rollback_by_name() {
+    let cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    stage::wait_all_healthy(&cluster, &observer).await;
+    let published = cluster.publish(&Recipe::healthy("1.1.0"), "server").await;
+    let (release, url) = published.unwrap();
+    let from = [
+        &["1.1.0", "--url", &url, "--sha256", &release.sha256],
+        &FAST_ROLL_FLAGS[..],
+    ]
+    .concat();
+    let assert_scope_version = async |versions: &str| {
+        let (_, text) = run_and_capture(&cluster, &["scope", "show", "search", "-o", "json"]).await;
+        let shown: serde_json::Value = serde_json::from_str(&text).unwrap();
+        assert_eq!(shown["versions"], serde_json::json!([versions]));
+    };
+    run_cli_ok(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
+    let cutover = ["--yes", "scope", "cutover", "search"];
+    run_cli_ok(&cluster, "n1", &[&cutover[..], &from].concat()).await;
+    assert_scope_version("1.1.0").await;
+    let (_, text) = run_and_capture(&cluster, &["scope", "partitions", "search"]).await;
+    assert!(
+        text.contains("no host was unreachable during p-1"),
+        "{text}"
+    );
+    let back = ["--yes", "scope", "rollback", "search"];
+    run_cli_ok(&cluster, "n3", &back).await;
+    assert_scope_version("1.0.0").await;
+
+    for node in ["n1", "n2"] {
+        run_cli_ok(&cluster, "n1", &["node", "label", node, "rack=a"]).await;
+    }
+    let labelled = ["--yes", "roll", "--labels", "rack=a"];
+    run_cli_ok(&cluster, "n1", &[&labelled[..], &from].concat()).await;
+    let (code, text) = run_and_capture(&cluster, &back).await;
+    assert!(code == 3 && text.contains("also includes n1\n"), "{text}");
+    let (_, text) = run_and_capture(&cluster, &["plan", "diff", "p-1", "p-3"]).await;
+    assert_eq!(text.lines().count(), 2, "{text}");
+    assert!(text.contains("n2 → n1, n2"), "{text}");
+}
+
+/// The new plan keeps the single node and the short deadlines of the plan that it replaces.
+#[tokio::test(flavor = "multi_thread")]
+async fn superseding_plan_inherits_nodes_and_deadlines() {
+    let cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    stage::wait_all_healthy(&cluster, &observer).await;
+    let published = cluster.publish(&Recipe::healthy("1.1.0"), "server").await;
+    let (release, url) = published.unwrap();
+    let wrong = "ab".repeat(32);
+    let create = ["plan", "create", "1.1.0", "--url", &url, "--nodes", "n2"];
+    let create = [&create[..], &["--sha256", &wrong], &FAST_ROLL_FLAGS[..]].concat();
+    run_cli_ok(&cluster, "n1", &create).await;
+    run_cli_ok(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
+    let (_, text) =
+        run_and_capture(&cluster, &["scope", "approve", "search", "--key", "none"]).await;
+    assert!(
+        text.contains("p-1, created by ") && text.contains("Approve this plan?"),
+        "{text}"
+    );
+    let supersede = ["--yes", "plan", "supersede", "p-1", "1.1.0", "--url", &url];
+    let supersede = [&supersede[..], &["--sha256", &release.sha256]].concat();
+    run_cli_ok(&cluster, "n1", &supersede).await;
+    let (_, text) = run_and_capture(&cluster, &["plan", "diff", "p-1", "p-2", "-o", "name"]).await;
+    assert_eq!(text, "sha256\n");
+    let first = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(first["plan"]["status"], "Cancelled");
+}

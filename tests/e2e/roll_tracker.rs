@@ -1,0 +1,165 @@
+//! Helpers for tests that interrupt a roll of all nodes. They start the roll, follow its journal
+//! facts, and check which release runs at the end.
+
+use std::time::Duration;
+
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_testbed::api::Api;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::journal::{Journal, Record};
+use aegis_updates_testbed::observations::Health;
+use aegis_updates_testbed::observer::Observer;
+use aegis_updates_testbed::releases::{Recipe, Release};
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::{scenarios, stage};
+use serde_json::{Value, json};
+
+/// After a database has crashed twice, no other node is stopped for this long.
+const CRASH_COOLDOWN: Duration = Duration::from_secs(60);
+/// The time in which an operator could prevent an automatic rollback. These tests never do.
+const ROLLBACK_NOTICE: &str = "2s";
+pub const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+
+/// The position of each node while the second one is being updated. Any of them may be the leader.
+#[derive(Debug, Clone)]
+pub struct NodeOrder {
+    pub updated: String,
+    pub updating: String,
+    /// The node whose update has not started.
+    pub last: String,
+}
+
+/// A started roll to 1.1.0.
+pub struct Roll {
+    pub plan: PlanId,
+    /// The request body that created the plan.
+    pub body: Value,
+    pub old: Release,
+    pub new: Release,
+    pub journal: Journal,
+    pub from_ms: u64,
+    begin: usize,
+    api: Api,
+}
+
+impl Roll {
+    pub async fn begin(cluster: &Cluster) -> Self {
+        let published = cluster.publish(&Recipe::healthy("1.1.0"), "1.1.0").await;
+        let (new, url) = published.unwrap();
+        let mut body = scenarios::plan_body(cluster, &new, &url, OnNodeFailure::RollbackNode);
+        body["strategy"]["rollback_notice"] = json!(ROLLBACK_NOTICE);
+        let mut journal = Journal::new(cluster.api.clone());
+        journal.fetch_new().await.unwrap();
+        let begin = journal.records.len();
+        let from_ms = cluster.tools.clock.now_ms();
+        let plan = cluster.api.start_plan(&body, "create").await.unwrap();
+        Self {
+            plan,
+            body,
+            old: cluster.installed.clone(),
+            new,
+            journal,
+            from_ms,
+            begin,
+            api: cluster.api.clone(),
+        }
+    }
+
+    pub async fn until(&mut self, what: &str, is: impl Fn(&Fact) -> bool) -> Record {
+        self.within(WAIT_TIMEOUT, what, is).await
+    }
+
+    async fn within(
+        &mut self,
+        timeout: Duration,
+        what: &str,
+        is: impl Fn(&Fact) -> bool,
+    ) -> Record {
+        let found = stage::wait_for_fact(&mut self.journal, self.begin, timeout, is).await;
+        match found {
+            Ok(record) => record,
+            Err(last) => {
+                let summary = self.api.get("/summary", WAIT_TIMEOUT).await;
+                panic!("timed out waiting until {what}; summary: {summary:?}; last records:{last}")
+            }
+        }
+    }
+
+    /// Waits until the second node enters `step`.
+    pub async fn until_second_enters(&mut self, step: Step) -> NodeOrder {
+        let is = |fact: &Fact| matches!(fact, Fact::NodeStatus { to, .. } if to == "Updated");
+        let updated = match self.until("the first node is Updated", is).await.fact {
+            Fact::NodeStatus { node, .. } => node.to_string(),
+            other => panic!("another fact: {other:?}"),
+        };
+        let first = updated.clone();
+        let enters = move |fact: &Fact| matches!(fact, Fact::StepEntered { node, step: at, .. } if node.as_str() != first && *at == step);
+        let what = format!("the second node enters {step}");
+        let updating = match self.until(&what, enters).await.fact {
+            Fact::StepEntered { node, .. } => node.to_string(),
+            other => panic!("another fact: {other:?}"),
+        };
+        let mut others = NAMES
+            .into_iter()
+            .filter(|name| *name != updated && *name != updating);
+        let last = others.next().unwrap().to_owned();
+        NodeOrder {
+            updated,
+            updating,
+            last,
+        }
+    }
+
+    /// Waits until the plan ends or pauses, and returns its status.
+    pub async fn wait_for_end(&mut self) -> String {
+        let plan = self.plan;
+        let ends = move |fact: &Fact| match fact {
+            Fact::PlanStatus { plan: of, to, .. } if *of == plan => {
+                ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"].contains(&to.as_str())
+            }
+            _ => false,
+        };
+        let record = self
+            .within(CRASH_COOLDOWN + WAIT_TIMEOUT, "the plan ends", ends)
+            .await;
+        match record.fact {
+            Fact::PlanStatus { to, .. } => to,
+            other => panic!("another fact: {other:?}"),
+        }
+    }
+
+    /// Returns the cause of each quorum loss that the journal records for this plan.
+    pub fn quorum_losses(&self) -> Vec<String> {
+        let cause = |fact: &Fact| match fact {
+            Fact::QuorumLost { plan, cause } if *plan == self.plan => Some(cause.clone()),
+            _ => None,
+        };
+        self.facts().filter_map(cause).collect()
+    }
+
+    pub fn facts(&self) -> impl Iterator<Item = &Fact> {
+        self.journal.records[self.begin..]
+            .iter()
+            .map(|record| &record.fact)
+    }
+}
+
+/// Asserts that every database runs `release`, by both its executable's digest and its reported
+/// version.
+pub async fn assert_all_run(cluster: &Cluster, observer: &Observer, release: &Release) {
+    stage::wait_all_healthy(cluster, observer).await;
+    for name in cluster.names() {
+        let digest = wait_for(WAIT_TIMEOUT, "the executable is hashed", async || {
+            observer.observations().running(&name)?.digest.clone()
+        })
+        .await;
+        assert_eq!(digest, release.sha256, "{name} runs another file");
+        let health = observer.observations().health_at(&name, u64::MAX).cloned();
+        let version = release.version.clone();
+        assert_eq!(health, Some(Health::Healthy { version }), "{name}");
+    }
+}

@@ -1,0 +1,51 @@
+//! Starts a round's plan with two required approvals. The creator tries to execute the plan before
+//! each approval, so the trace would show it if the cluster allowed that.
+
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::Release;
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli_ok};
+use serde_json::{Value, json};
+
+use crate::approvals::Approver;
+
+pub async fn begin(cluster: &Cluster, release: &Release, body: &Value, key: &str) -> PlanId {
+    let api = &cluster.api;
+    let created = api.post("/plan", body, key, WAIT_TIMEOUT).await.unwrap();
+    let plan = created["plan"]["id"].as_str().unwrap();
+    let names = ["anna", "ben"].map(|name| format!("{name}-{plan}"));
+    let people = [
+        Approver::new(cluster, &names[0]).await,
+        Approver::new(cluster, &names[1]).await,
+    ];
+    let approvers = names.join(",");
+    let scope = [
+        "scope",
+        "set",
+        "shop",
+        "--nodes",
+        "n2",
+        "--approvers",
+        &approvers,
+    ];
+    run_cli_ok(cluster, "n1", &scope).await;
+    let (execute, path) = (
+        json!({ "plan_id": plan }),
+        format!("/plans/{plan}/approvals"),
+    );
+    for (person, name) in people.iter().zip(&names) {
+        // The results of these two requests are checked through the journal.
+        let _ = api.post("/execute", &execute, name, WAIT_TIMEOUT).await;
+        let approval = person.sign_approval(cluster, plan, 1, release).await;
+        let _ = person
+            .api(cluster)
+            .post(&path, &approval, name, WAIT_TIMEOUT)
+            .await;
+    }
+    api.start_plan(body, key).await.unwrap()
+}
+
+/// Removes the scope, so that later commands and rounds need no approval.
+pub async fn end(cluster: &Cluster) {
+    run_cli_ok(cluster, "n1", &["--yes", "scope", "remove", "shop"]).await;
+}

@@ -1,0 +1,160 @@
+//! Background activity for some rounds: state snapshots under writes, and repeated invalidation of
+//! a cached value. The responses are only recorded here, and checked later as part of the trace.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use aegis_updates_api::snapshots::{SnapshotStatus, Snapshots};
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_testbed::api::{self, Api};
+use aegis_updates_testbed::clock::Clock;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::secrets::Secrets;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::trace::TraceEvent;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::snapshots::write;
+
+/// Slow enough to leave most of the administrator's rate limit to the round's monitors.
+const INTERVAL: Duration = Duration::from_millis(1_000);
+
+pub struct BackgroundActivity {
+    stop: DropGuard,
+    snapshots: JoinHandle<Vec<TraceEvent>>,
+    cache: JoinHandle<Vec<TraceEvent>>,
+}
+
+impl BackgroundActivity {
+    pub fn start(cluster: &Cluster, plan: PlanId) -> Self {
+        let (api, stop) = (&cluster.api, CancellationToken::new());
+        Self {
+            snapshots: tokio::spawn(snapshots(api.clone(), plan, stop.clone())),
+            cache: tokio::spawn(cache(api.clone(), plan, cluster.tools.clock, stop.clone())),
+            stop: stop.drop_guard(),
+        }
+    }
+
+    /// Stops the activity. Returns the recorded responses and the result of a search for leaked
+    /// secrets.
+    pub async fn finish(self, cluster: &Cluster) -> Vec<TraceEvent> {
+        drop(self.stop);
+        let mut lines = self.snapshots.await.unwrap();
+        lines.extend(self.cache.await.unwrap());
+        super::approvals::end(cluster).await;
+        lines.extend(Secrets::collect(cluster).search(cluster).await.unwrap());
+        lines
+    }
+}
+
+/// Returns the name under which a trace line is counted in the coverage table.
+pub fn coverage_name(line: &TraceEvent) -> Option<&'static str> {
+    match line {
+        TraceEvent::Fence { .. } => Some("fences"),
+        TraceEvent::Write { status: 423, .. } => Some("fenced_writes"),
+        TraceEvent::CacheInvalidated { .. } => Some("invalidations"),
+        TraceEvent::Served { .. } => Some("cached_values"),
+        TraceEvent::Searched { .. } => Some("searches_for_secrets"),
+        _ => None,
+    }
+}
+
+/// Sends a request, and returns the body if it succeeds. Requests to a faulty member may fail.
+async fn try_request(
+    api: &Api,
+    member: &str,
+    method: &str,
+    path: &str,
+    body: Option<Value>,
+) -> Option<Value> {
+    let response = api
+        .request(member, method, path, body.as_ref(), None)
+        .await
+        .ok()?;
+    response.status.is_success().then_some(response.body)
+}
+
+/// Proposes snapshots at each member in turn while writing to all of them. Leaves no snapshot open,
+/// unless a write fence is stuck.
+async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<TraceEvent> {
+    let (mut lines, mut fences, mut end) = (Vec::new(), BTreeMap::new(), None);
+    for (iteration, member) in api.members.iter().cycle().enumerate() {
+        let listed = try_request(&api, member, "GET", "/snapshots", None).await;
+        let listed = listed.map(|listed| api::parse::<Snapshots>(listed).unwrap());
+        let is_idle = listed.as_ref().is_some_and(|listed| listed.pending == 0);
+        for one in listed.into_iter().flat_map(|listed| listed.snapshots) {
+            fences.extend(one.index.map(|index| (one.id, index)));
+            if stop.is_cancelled() && one.status == SnapshotStatus::Waiting {
+                try_request(
+                    &api,
+                    member,
+                    "DELETE",
+                    &format!("/snapshots/{}", one.id),
+                    None,
+                )
+                .await;
+            }
+        }
+        if !stop.is_cancelled() {
+            let proposes = async {
+                if is_idle {
+                    try_request(&api, member, "POST", "/snapshots", Some(json!({}))).await;
+                }
+            };
+            let each = api.members.iter().enumerate();
+            let writes =
+                each.map(|(host, at)| write(&api, at, format!("w-{plan}-{iteration}-{host}")));
+            let ((), written) = tokio::join!(proposes, join_all(writes));
+            lines.extend(written.into_iter().flatten());
+        } else if is_idle || end.get_or_insert_with(Instant::now).elapsed() > WAIT_TIMEOUT {
+            break;
+        }
+        stop.run_until_cancelled(sleep(INTERVAL)).await;
+        sleep(INTERVAL / 10).await;
+    }
+    let fences = fences.into_iter();
+    lines.extend(fences.map(|(snapshot, index)| TraceEvent::Fence { snapshot, index }));
+    lines
+}
+
+/// Repeatedly caches a value on every member, invalidates it through one, and reads it before and
+/// after.
+async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) -> Vec<TraceEvent> {
+    let (key, mut lines) = (format!("row-{plan}"), Vec::new());
+    let path = format!("/cache/{key}");
+    let served = async |member: &String| {
+        let asked_us = clock.now_us();
+        let cached = try_request(&api, member, "GET", &path, None).await?;
+        let (member, key, epoch) = (member.clone(), key.clone(), cached["epoch"].as_u64()?);
+        Some(TraceEvent::Served {
+            asked_us,
+            member,
+            key,
+            epoch,
+        })
+    };
+    for (epoch, member) in (2..).zip(api.members.iter().cycle()) {
+        let value = json!({ "value": "b2xk", "epoch": epoch - 1 });
+        let each = api.members.iter();
+        join_all(each.map(|at| try_request(&api, at, "PUT", &path, Some(value.clone())))).await;
+        lines.extend(served(member).await);
+        let changed = Some(json!({ "keys": [key], "epoch": epoch }));
+        if try_request(&api, member, "POST", "/cache/invalidations", changed)
+            .await
+            .is_some()
+        {
+            let (at_us, key) = (clock.now_us(), key.clone());
+            lines.push(TraceEvent::CacheInvalidated { at_us, key, epoch });
+        }
+        let after = join_all(api.members.iter().map(&served)).await;
+        lines.extend(after.into_iter().flatten());
+        if stop.run_until_cancelled(sleep(INTERVAL)).await.is_none() {
+            break;
+        }
+    }
+    lines
+}

@@ -1,0 +1,333 @@
+//! Injects the faults of the rounds. Each fault is applied to a host, lasts for a while, and is
+//! then removed.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use aegis_updates_host::process::proc;
+use aegis_updates_testbed::observer::Observer;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::http;
+use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::trace::Fault;
+use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::fault_cluster::FaultCluster;
+use super::script::{FaultKind, Script};
+use super::{host_faults, membership};
+
+/// Longer than the longest election and a permit's lease.
+const FROZEN: Duration = Duration::from_millis(5_000);
+/// Shorter than the quorum-loss grace period, including the election that follows.
+const TWO_FROZEN: Duration = Duration::from_millis(2_500);
+/// Longer than the quorum-loss grace period.
+const QUORUM_LOST: Duration = Duration::from_millis(8_500);
+const CUT: Duration = Duration::from_millis(4_000);
+const DOWN: Duration = Duration::from_millis(1_500);
+const UNHEALTHY_TIME: Duration = Duration::from_millis(2_500);
+const DELAY: Duration = Duration::from_millis(40);
+const BREAK_EVERY: Duration = Duration::from_millis(700);
+const BREAKS: u32 = 5;
+/// How many more file descriptors the daemon may open under the lowered limit.
+const DESCRIPTORS_LEFT: u64 = 3;
+
+/// Injects the script's fault at `target`, and returns its trace entry once the fault is over.
+pub async fn inject_fault(
+    test_cluster: &mut FaultCluster,
+    observer: &Observer,
+    script: &Script,
+    target: &str,
+    sha256: &str,
+) -> Result<Fault, String> {
+    let clock = test_cluster.cluster.tools.clock;
+    let mut from_ms = clock.now_ms();
+    let names = test_cluster.cluster.names();
+    let others = names.into_iter().filter(|name| name != target);
+    let others: Vec<String> = others.collect();
+    match script.fault {
+        // The fault starts only when the member has been removed.
+        FaultKind::Removed => {
+            from_ms = membership::remove_and_rejoin(test_cluster, observer, target).await?
+        }
+        _ => {
+            apply_fault(
+                test_cluster,
+                observer,
+                script.fault,
+                target,
+                &others,
+                sha256,
+            )
+            .await?
+        }
+    }
+    let names = |names: &[&String]| -> BTreeSet<String> {
+        names.iter().map(|name| (*name).clone()).collect()
+    };
+    let target = target.to_owned();
+    let (daemons, databases) = match script.fault {
+        FaultKind::KillDaemon
+        | FaultKind::KillAllOfOurs
+        | FaultKind::Freeze
+        | FaultKind::CutOff
+        | FaultKind::Descriptors
+        | FaultKind::Wiped
+        | FaultKind::Stall
+        | FaultKind::ReadOnly
+        | FaultKind::Clock => (names(&[&target]), names(&[])),
+        FaultKind::FreezeTwo | FaultKind::LoseQuorum => (names(&[&target, &others[0]]), names(&[])),
+        FaultKind::KillDatabase | FaultKind::SickHealth => (names(&[]), names(&[&target])),
+        FaultKind::OldId | FaultKind::Removed => (names(&[&target]), names(&[&target])),
+        _ => (names(&[]), names(&[])),
+    };
+    Ok(Fault {
+        kind: script.fault.name().to_owned(),
+        from_ms,
+        until_ms: clock.now_ms(),
+        daemons,
+        databases,
+        may_fail_plan: script.fault.may_fail_plan(),
+    })
+}
+
+async fn apply_fault(
+    test_cluster: &mut FaultCluster,
+    observer: &Observer,
+    fault: FaultKind,
+    target: &str,
+    others: &[String],
+    sha256: &str,
+) -> Result<(), String> {
+    match fault {
+        FaultKind::KillDaemon | FaultKind::KillAllOfOurs => {
+            test_cluster.kill(target).await;
+            if fault == FaultKind::KillAllOfOurs {
+                kill_supervisor(test_cluster, observer, target);
+            }
+            sleep(DOWN).await;
+            test_cluster.start(target).await;
+            wait_for_api(test_cluster, target).await?;
+        }
+        FaultKind::KillSupervisor => kill_supervisor(test_cluster, observer, target),
+        FaultKind::KillDatabase => {
+            if let Some(process) = observer.observations().running(target) {
+                stage::kill(process.instance.pid);
+            }
+            stage::wait_all_healthy(&test_cluster.cluster, observer).await;
+        }
+        FaultKind::Freeze => freeze(test_cluster, &[target.to_owned()], FROZEN).await,
+        FaultKind::FreezeTwo | FaultKind::LoseQuorum => {
+            let time = match fault {
+                FaultKind::LoseQuorum => QUORUM_LOST,
+                _ => TWO_FROZEN,
+            };
+            freeze(test_cluster, &[target.to_owned(), others[0].clone()], time).await;
+        }
+        FaultKind::CutOff
+        | FaultKind::CutOneWay
+        | FaultKind::CutPair
+        | FaultKind::Delay
+        | FaultKind::Loss => inject_network_fault(test_cluster, fault, target, others).await,
+        FaultKind::SickHealth => {
+            fail_health_checks(test_cluster, target).await;
+            stage::wait_all_healthy(&test_cluster.cluster, observer).await;
+        }
+        FaultKind::FlipStaged => corrupt_staged_binary(test_cluster, target, sha256),
+        FaultKind::Descriptors => limit_descriptors(test_cluster, target).await?,
+        FaultKind::Wiped => start_without_data(test_cluster, target).await?,
+        FaultKind::Stall => host_faults::stall_syncs(test_cluster, target).await,
+        FaultKind::ReadOnly => host_faults::read_only(test_cluster, target).await?,
+        FaultKind::Clock => host_faults::jump_clock(test_cluster, target).await?,
+        FaultKind::Added => membership::add_extra_host(test_cluster).await?,
+        FaultKind::OldId => {
+            membership::restart_removed_and_rejoin(test_cluster, observer, target).await?
+        }
+        // Handled by the caller, which needs the time of the removal.
+        FaultKind::Removed => {}
+    }
+    Ok(())
+}
+
+/// Kills the database's supervisor. Does nothing while no database process is running.
+fn kill_supervisor(test_cluster: &FaultCluster, observer: &Observer, name: &str) {
+    let directory = &test_cluster.cluster.host(name).unwrap().directory;
+    let database = observer
+        .observations()
+        .running(name)
+        .map(|it| it.instance.pid);
+    let parent = database.and_then(proc::parent);
+    let words = parent.and_then(proc::command_line).unwrap_or_default();
+    let is_supervisor = words.iter().any(|word| word == "run-database")
+        && words
+            .iter()
+            .any(|word| Path::new(word).starts_with(directory));
+    if let Some(parent) = parent.filter(|_| is_supervisor) {
+        stage::kill(parent);
+    }
+}
+
+async fn freeze(test_cluster: &FaultCluster, names: &[String], time: Duration) {
+    let pids: Vec<u32> = names
+        .iter()
+        .filter_map(|name| test_cluster.cluster.host(name).unwrap().daemon_pid())
+        .collect();
+    pids.iter()
+        .for_each(|pid| stage::signal(*pid, Signal::STOP));
+    sleep(time).await;
+    pids.iter()
+        .for_each(|pid| stage::signal(*pid, Signal::CONT));
+}
+
+fn one_way(from: &str, others: &[String]) -> Vec<(String, String)> {
+    let pairs = others.iter();
+    pairs.map(|to| (from.to_owned(), to.clone())).collect()
+}
+
+pub fn both_ways(from: &str, others: &[String]) -> Vec<(String, String)> {
+    let mut pairs = one_way(from, others);
+    pairs.extend(others.iter().map(|to| (to.clone(), from.to_owned())));
+    pairs
+}
+
+/// Injects a fault into the network between the members.
+async fn inject_network_fault(
+    test_cluster: &FaultCluster,
+    fault: FaultKind,
+    target: &str,
+    others: &[String],
+) {
+    match fault {
+        FaultKind::CutOff => cut(test_cluster, both_ways(target, others)).await,
+        FaultKind::CutOneWay => cut(test_cluster, one_way(target, others)).await,
+        FaultKind::CutPair => cut(test_cluster, both_ways(target, &others[..1])).await,
+        FaultKind::Delay => {
+            test_cluster.links.delay(DELAY);
+            sleep(FROZEN).await;
+            test_cluster.links.heal();
+        }
+        _ => {
+            for _ in 0..BREAKS {
+                test_cluster.links.break_all();
+                sleep(BREAK_EVERY).await;
+            }
+        }
+    }
+}
+
+async fn cut(test_cluster: &FaultCluster, pairs: Vec<(String, String)>) {
+    test_cluster.links.cut(pairs);
+    sleep(CUT).await;
+    test_cluster.links.heal();
+}
+
+/// Makes the database report unhealthy for a while, although it keeps serving.
+async fn fail_health_checks(test_cluster: &FaultCluster, name: &str) {
+    let address = test_cluster
+        .cluster
+        .host(name)
+        .unwrap()
+        .ports
+        .database
+        .address();
+    let set_fault = async |fault: &str| {
+        let body = json!({ "fault": fault });
+        // The request fails if the database is being restarted.
+        let _ = http::request("POST", &address, "/fault", Some(&body)).await;
+    };
+    set_fault("never-healthy").await;
+    sleep(UNHEALTHY_TIME).await;
+    set_fault("none").await;
+}
+
+/// Flips one bit of the host's staged binary.
+fn corrupt_staged_binary(test_cluster: &FaultCluster, name: &str, sha256: &str) {
+    let directory = &test_cluster.cluster.host(name).unwrap().directory;
+    let path = directory.join("updater/artifacts").join(sha256);
+    // Do nothing if the file is not staged yet or has already been used.
+    if let Ok(mut bytes) = fs::read(&path)
+        && let Some(last) = bytes.last_mut()
+    {
+        *last ^= 1;
+        let _ = fs::write(&path, bytes);
+    }
+}
+
+/// Lowers the daemon's file descriptor limit for a while, to just above its current use.
+async fn limit_descriptors(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    let Some(pid) = test_cluster.cluster.host(name).unwrap().daemon_pid() else {
+        return Ok(());
+    };
+    let open = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count) as u64;
+    let process = Pid::from_raw(i32::try_from(pid).unwrap());
+    let few = Rlimit {
+        current: Some(open + DESCRIPTORS_LEFT),
+        maximum: rustix::process::getrlimit(Resource::Nofile).maximum,
+    };
+    let before = prlimit(process, Resource::Nofile, few).map_err(|why| why.to_string())?;
+    sleep(CUT).await;
+    // If the daemon exited, it is restarted with the limit inherited from this process.
+    let _ = prlimit(process, Resource::Nofile, before);
+    test_cluster.restart_exited().await;
+    wait_for_api(test_cluster, name).await
+}
+
+/// Starts a member without its data directory and checks that it exits, then restores the
+/// directory.
+async fn start_without_data(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    test_cluster.kill(name).await;
+    let data = test_cluster
+        .cluster
+        .host(name)
+        .unwrap()
+        .directory
+        .join("updater");
+    let aside = data.with_extension("aside");
+    let moved = |from: &std::path::Path, to: &std::path::Path| {
+        fs::rename(from, to).map_err(|why| format!("{}: {why}", from.display()))
+    };
+    moved(&data, &aside)?;
+    test_cluster.start(name).await;
+    let refused = wait_for_exit(test_cluster, name).await;
+    test_cluster.kill(name).await;
+    let _ = fs::remove_dir_all(&data);
+    moved(&aside, &data)?;
+    test_cluster.start(name).await;
+    wait_for_api(test_cluster, name).await?;
+    refused
+}
+
+async fn wait_for_exit(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    let end = tokio::time::Instant::now() + WAIT_TIMEOUT;
+    while tokio::time::Instant::now() < end {
+        if test_cluster
+            .cluster
+            .host_mut(name)
+            .unwrap()
+            .unexpected_exit()
+            .is_some()
+        {
+            return Ok(());
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+    Err(format!("{name} went on without its data directory"))
+}
+
+/// Waits until the member's API responds.
+pub async fn wait_for_api(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    let answered = test_cluster.cluster.wait_for_api(name).await;
+    answered.map_err(|error| error.to_string())
+}
+
+/// Waits for a leader and returns its node name.
+pub async fn leader(test_cluster: &FaultCluster) -> String {
+    wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
+        test_cluster.cluster.leader().await.ok()
+    })
+    .await
+}

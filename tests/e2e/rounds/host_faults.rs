@@ -1,0 +1,136 @@
+//! Host-level faults: slow syncs, a read-only data directory, and clock jumps.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use aegis_updates_testbed::support::strace;
+use aegis_updates_testbed::support::strace::Strace;
+use rustix::process::geteuid;
+use tokio::time::sleep;
+
+use super::fault_cluster::FaultCluster;
+use super::faults::wait_for_api;
+use super::script::FaultKind;
+
+/// The strace option that delays each sync, in microseconds.
+const SYNCS_STALL: &str = "inject=fsync,fdatasync:delay_enter=1500000";
+const STALLED: Duration = Duration::from_millis(7_000);
+const MOUNTS_MAX: u32 = 50;
+const READ_ONLY: Duration = Duration::from_millis(4_000);
+/// Clock offsets of an hour and ten years in both directions. The last restores the real time.
+const JUMPS: [&str; 5] = ["+3600", "-3600", "+315360000", "-315360000", "+0"];
+const BETWEEN_JUMPS: Duration = Duration::from_millis(2_000);
+pub const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
+
+/// Returns the tool or privilege that the fault needs and this machine lacks, if any.
+pub fn missing_requirement(fault: FaultKind) -> Option<&'static str> {
+    match fault {
+        FaultKind::Stall if !strace::is_available() => Some("strace"),
+        FaultKind::ReadOnly if !geteuid().is_root() => Some("root"),
+        FaultKind::Clock if !Path::new(FAKETIME).exists() => Some("libfaketime"),
+        _ => None,
+    }
+}
+
+/// Delays every sync of the daemon for a while.
+pub async fn stall_syncs(test_cluster: &FaultCluster, name: &str) {
+    let host = test_cluster.cluster.host(name).unwrap();
+    let Some(pid) = host.daemon_pid() else {
+        return;
+    };
+    let log = host.directory.join("stall");
+    let arguments = ["-e", "trace=fsync,fdatasync", "-e", SYNCS_STALL];
+    let Some(strace) = Strace::attach(pid, &arguments, &log).await else {
+        return;
+    };
+    sleep(STALLED).await;
+    strace.detach().await;
+}
+
+/// A read-only bind mount of a directory over itself. Dropping it unmounts it.
+struct ReadOnlyMount(PathBuf);
+
+impl ReadOnlyMount {
+    /// Retries, because the read-only remount fails if a file was opened for writing after the bind
+    /// mount.
+    fn mount(directory: &Path) -> Result<Self, String> {
+        let path = directory.to_str().unwrap();
+        let mut tries = 0;
+        loop {
+            mount(&["--bind", path, path])?;
+            let guard = Self(directory.to_owned());
+            tries += 1;
+            match mount(&["-o", "remount,ro,bind", path]) {
+                Ok(()) => return Ok(guard),
+                Err(why) if tries == MOUNTS_MAX => return Err(why),
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+impl Drop for ReadOnlyMount {
+    fn drop(&mut self) {
+        // Unmount lazily, so that files opened through the mount stay open.
+        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}
+
+fn mount(arguments: &[&str]) -> Result<(), String> {
+    let output = Command::new("mount").args(arguments).output();
+    let output = output.map_err(|why| why.to_string())?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(format!("mount {arguments:?}: {stderr}"))
+}
+
+/// Makes the daemon's data directory read-only for a while. The daemon can still write to files
+/// that are already open. If it exits on a failed write, it is restarted once the directory is
+/// writable again.
+pub async fn read_only(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    let data = test_cluster
+        .cluster
+        .host(name)
+        .unwrap()
+        .directory
+        .join("updater");
+    let guard = ReadOnlyMount::mount(&data)?;
+    sleep(READ_ONLY).await;
+    drop(guard);
+    test_cluster.restart_exited().await;
+    wait_for_api(test_cluster, name).await
+}
+
+/// Runs the daemon under libfaketime, and makes its wall clock jump several times.
+pub async fn jump_clock(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    let offset = test_cluster
+        .cluster
+        .host(name)
+        .unwrap()
+        .directory
+        .join("offset");
+    let jump = |to: &str| fs::write(&offset, to).unwrap();
+    jump("+0");
+    test_cluster.kill(name).await;
+    let environment = [
+        ("LD_PRELOAD", FAKETIME.to_owned()),
+        ("FAKETIME_TIMESTAMP_FILE", offset.display().to_string()),
+        ("FAKETIME_NO_CACHE", "1".to_owned()),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+    ];
+    test_cluster.start_with(name, &environment).await;
+    wait_for_api(test_cluster, name).await?;
+    for offset in JUMPS {
+        jump(offset);
+        sleep(BETWEEN_JUMPS).await;
+    }
+    test_cluster.restart_exited().await;
+    wait_for_api(test_cluster, name).await?;
+    test_cluster.kill(name).await;
+    test_cluster.start(name).await;
+    wait_for_api(test_cluster, name).await
+}

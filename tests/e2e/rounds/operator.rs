@@ -1,0 +1,118 @@
+//! The operator's actions in a round: publishing a release, starting its plan, and requesting the
+//! rollback.
+
+use std::fs;
+
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_testbed::releases::{Recipe, Release};
+use aegis_updates_testbed::scenarios;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::trace::Plan;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::approvals;
+use super::fault_cluster::FaultCluster;
+use super::script::{ReleaseKind, Script};
+
+pub fn trace_plan(plan: PlanId, release: &Release, script: &Script) -> Plan {
+    Plan {
+        id: plan.to_string(),
+        sha256: release.sha256.clone(),
+        version: release.version.clone(),
+        sound: script.release.is_sound(),
+        harms_clients: script.release.harms_clients(),
+    }
+}
+
+/// Publishes the round's release, with any fault at the origin, and returns it with the plan's
+/// request body.
+pub async fn publish(test_cluster: &FaultCluster, script: &Script) -> (Release, Value) {
+    // The plan number only grows, so no round is a downgrade of an earlier one.
+    let count = test_cluster
+        .cluster
+        .api
+        .get("/plans?limit=1", WAIT_TIMEOUT)
+        .await;
+    let last = count.unwrap()["plans"][0]["id"].as_str().map(str::to_owned);
+    let number = last.map_or(0, |id| id.parse::<PlanId>().unwrap().0);
+    let version = format!("1.{}.{}", number + 1, script.seed);
+    let recipe = match script.release.fault() {
+        Some(fault) => Recipe::faulty(&version, fault),
+        None => Recipe::healthy(&version),
+    };
+    let name = format!("database-{version}");
+    let (release, url) = test_cluster.cluster.publish(&recipe, &name).await.unwrap();
+    let path = test_cluster.cluster.origin.as_ref().unwrap().path(&name);
+    match script.release {
+        ReleaseKind::OriginMissing => fs::remove_file(&path).unwrap(),
+        ReleaseKind::OriginShort => {
+            let bytes = fs::read(&path).unwrap();
+            fs::write(&path, &bytes[..bytes.len() / 2]).unwrap();
+        }
+        ReleaseKind::OriginOther => {
+            let mut bytes = fs::read(&path).unwrap();
+            *bytes.last_mut().unwrap() ^= 1;
+            fs::write(&path, bytes).unwrap();
+        }
+        _ => {}
+    }
+    let mut body = scenarios::plan_body(
+        &test_cluster.cluster,
+        &release,
+        &url,
+        OnNodeFailure::RollbackAll,
+    );
+    let deadlines = &mut body["strategy"]["deadlines"];
+    deadlines["staging_retries"] = json!(1);
+    deadlines["stop"] = match script.release {
+        ReleaseKind::IgnoreTerm => json!("3s"),
+        _ => json!("20s"),
+    };
+    if !script.release.is_sound() {
+        // Use short deadlines for a release that will not become healthy.
+        deadlines["start"] = json!("6s");
+        deadlines["verify"] = json!("6s");
+    }
+    body["strategy"]["rollback_notice"] = json!("1s");
+    body["irreversible"] = json!(script.irreversible);
+    (release, body)
+}
+
+pub async fn execute(
+    test_cluster: &FaultCluster,
+    script: &Script,
+    release: &Release,
+    body: &Value,
+) -> PlanId {
+    let key = format!("round-{}-{}", script.seed, body["version"]);
+    if script.with_background_activity {
+        approvals::begin(&test_cluster.cluster, release, body, &key).await
+    } else {
+        test_cluster.api().start_plan(body, &key).await.unwrap()
+    }
+}
+
+/// Requests a rollback, and returns its plan or the error. Retries rejections that may be
+/// transient.
+pub async fn request_rollback(
+    test_cluster: &FaultCluster,
+    script: &Script,
+    plan: PlanId,
+) -> Result<PlanId, String> {
+    let (mut tries, end) = (0, Instant::now() + WAIT_TIMEOUT);
+    wait_for(2 * WAIT_TIMEOUT, "the rollback is answered", async || {
+        tries += 1;
+        let key = format!("round-{}-{plan}-back-{tries}", script.seed);
+        match test_cluster.api().start_rollback(plan, &key).await {
+            Ok(back) => Some(Ok(back)),
+            Err(why) if why.0.ends_with("(past_no_return)") => {
+                Some(Err("past_no_return".to_owned()))
+            }
+            Err(why) => (Instant::now() >= end).then_some(Err(why.0)),
+        }
+    })
+    .await
+}

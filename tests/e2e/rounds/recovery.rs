@@ -1,0 +1,85 @@
+//! Recovers the cluster after a failed round by running the commands that `status` suggests, until
+//! the cluster is healthy.
+
+use aegis_updates_api::summary::{Summary, Verdict};
+use aegis_updates_core::decision::wait_reasons::WaitKind;
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT};
+use tokio::time::{Instant, sleep};
+
+use super::fault_cluster::FaultCluster;
+use super::runner::SETTLE_TIMEOUT;
+
+/// More commands than any recovery needs.
+const COMMANDS_MAX: usize = 5;
+/// Returns the version that the nodes end up on, or an error that lists the commands tried.
+pub async fn follow_suggestions(test_cluster: &FaultCluster) -> Result<String, String> {
+    let mut attempted: Vec<String> = Vec::new();
+    loop {
+        let summary = wait_until_settled(test_cluster).await?;
+        if summary.verdict == Verdict::Ok {
+            let node = summary.nodes.first();
+            let version = node.and_then(|node| node.version.clone());
+            return version.ok_or_else(|| "no node says its version".to_owned());
+        }
+        let pressing = summary.waits.iter();
+        let mut pressing = pressing.filter(|wait| wait.kind == WaitKind::NeedsPerson);
+        let command = pressing.find_map(|wait| {
+            let mut help = wait.help.iter();
+            let here =
+                help.find(|help| !help.when.starts_with("on ") && !help.when.contains("lost"));
+            here.map(|help| help.command.clone())
+        });
+        let Some(command) = command.filter(|_| attempted.len() < COMMANDS_MAX) else {
+            return Err(format!(
+                "no way out of {}: typed {attempted:#?}",
+                summary.headline
+            ));
+        };
+        let mut words: Vec<&str> = command.split(' ').skip(1).chain(["--yes"]).collect();
+        if words.first() == Some(&"roll") {
+            words.extend(FAST_ROLL_FLAGS);
+        }
+        let host = test_cluster
+            .cluster
+            .hosts
+            .first()
+            .ok_or("there is no host")?;
+        let mut program = test_cluster.cluster.tools.command();
+        let socket = host.directory.join("control.sock");
+        program.env("AEGIS_UPDATES_CONTROL_SOCKET", socket);
+        let ran = host.run(program, &words).await;
+        let ran = ran.map_err(|error| error.to_string())?;
+        let stderr = String::from_utf8_lossy(&ran.stderr).into_owned();
+        let last = stderr.lines().rev().take(2).collect::<Vec<_>>().join(" / ");
+        println!("  {}: typed {command}: {last}", summary.headline);
+        attempted.push(format!("{command}: {last}"));
+    }
+}
+
+/// Waits until no plan is running and nodes have had time to recover automatically.
+async fn wait_until_settled(test_cluster: &FaultCluster) -> Result<Summary, String> {
+    let end = Instant::now() + SETTLE_TIMEOUT;
+    let mut unhealthy_since: Option<Instant> = None;
+    loop {
+        let response = test_cluster.api().get("/summary", WAIT_TIMEOUT).await;
+        let read = |response| {
+            serde_json::from_value::<Summary>(response).map_err(|error| error.to_string())
+        };
+        match response.map_err(|error| error.to_string()).and_then(read) {
+            Ok(summary) if summary.verdict == Verdict::Ok => return Ok(summary),
+            Ok(summary) if summary.verdict == Verdict::Attention => {
+                let since = *unhealthy_since.get_or_insert_with(Instant::now);
+                if since.elapsed() > WAIT_TIMEOUT / 2 {
+                    return Ok(summary);
+                }
+            }
+            Ok(_) => unhealthy_since = None,
+            Err(why) if Instant::now() >= end => return Err(why),
+            Err(_) => {}
+        }
+        if Instant::now() >= end {
+            return Err("the cluster does not come to rest".to_owned());
+        }
+        sleep(std::time::Duration::from_millis(300)).await;
+    }
+}

@@ -1,0 +1,368 @@
+//! Runs one round: starts traffic and a plan, injects the fault, waits for the plan to settle,
+//! optionally rolls back, and builds the trace.
+
+use std::time::Duration;
+
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_testbed::balancer::Balancer;
+use aegis_updates_testbed::haproxy::Haproxy;
+use aegis_updates_testbed::install_watcher::InstallWatcher;
+use aegis_updates_testbed::journal::Journal;
+use aegis_updates_testbed::load::{self, Load};
+use aegis_updates_testbed::load_balancer::LoadBalancer;
+use aegis_updates_testbed::observer::Observer;
+use aegis_updates_testbed::releases::Release;
+use aegis_updates_testbed::sampler::Sampler;
+use aegis_updates_testbed::scenario_run::{CONNECTIONS, RATE_PER_S};
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_until;
+use aegis_updates_testbed::trace::{Fault, FinalState, Plan, Trace, TraceEvent};
+use aegis_updates_testbed::{final_state, stage};
+use tokio::time::{Instant, sleep};
+
+use super::background::BackgroundActivity;
+use super::fault_cluster::{EXTRA_HOST, FaultCluster};
+use super::faults::{inject_fault, leader};
+use super::operator::{execute, publish, request_rollback, trace_plan};
+use super::script::{FaultKind, FaultTarget, ReleaseKind, Script};
+use super::{membership, recovery, trace};
+
+/// A plan that has neither ended nor paused after this long is recorded as still running.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(60);
+/// The interval of HAProxy's agent checks. Well within the rounds' `drain_grace`.
+const AGENT_CHECK_INTERVAL: Millis = Millis(250);
+
+/// The balancer, the load and the observers that run during a round.
+pub struct Monitors {
+    pub front: Box<dyn LoadBalancer>,
+    pub load: Load,
+    pub observer: Observer,
+    pub install: InstallWatcher,
+    pub journal: Journal,
+    pub begin: usize,
+    pub from_ms: u64,
+}
+
+/// The result of a round.
+pub struct RoundResult {
+    pub tape: Trace,
+    /// The final status of each plan, in order.
+    pub statuses: Vec<String>,
+    /// Failures that the round itself detected, apart from the trace rules.
+    pub errors: Vec<String>,
+    /// Whether the fault was injected while the plan was running.
+    pub injected: bool,
+}
+
+/// Runs a round with the script's own fault.
+pub async fn run_round(test_cluster: &mut FaultCluster, script: &Script) -> RoundResult {
+    run_round_with(
+        test_cluster,
+        script,
+        async |test_cluster, observer, target, sha256| {
+            inject_fault(test_cluster, observer, script, target, sha256).await
+        },
+    )
+    .await
+}
+
+/// Runs a round in which `strike` injects the fault. It receives the target node and the release's
+/// digest.
+pub async fn run_round_with<Strike>(
+    test_cluster: &mut FaultCluster,
+    script: &Script,
+    strike: Strike,
+) -> RoundResult
+where
+    Strike: AsyncFnOnce(&mut FaultCluster, &Observer, &str, &str) -> Result<Fault, String>,
+{
+    let before = test_cluster.cluster.installed.clone();
+    if script.fault == FaultKind::Added {
+        test_cluster.prepare_extra_host().await;
+    }
+    let mut monitors = Monitors::start(test_cluster, script).await;
+    let (release, body) = publish(test_cluster, script).await;
+    let plan = execute(test_cluster, script, &release, &body).await;
+    let activity = script
+        .with_background_activity
+        .then(|| BackgroundActivity::start(&test_cluster.cluster, plan));
+    let sampler = Sampler::start(
+        test_cluster.api().clone(),
+        plan.to_string(),
+        test_cluster.cluster.tools.clock,
+    );
+    let mut lines = vec![TraceEvent::Plan(trace_plan(plan, &release, script))];
+    let mut errors = Vec::new();
+    let target = wait_for_target(test_cluster, &mut monitors, script, plan).await;
+    let injected = match target {
+        Some(target) => {
+            let observer = &monitors.observer;
+            Some(strike(test_cluster, observer, &target, &release.sha256).await)
+        }
+        None => None,
+    };
+    match injected {
+        Some(Ok(ref fault)) => lines.push(TraceEvent::Fault(fault.clone())),
+        Some(Err(ref why)) => errors.push(why.clone()),
+        None => {}
+    }
+    let rest = wait_until_settled(test_cluster, &mut monitors, plan).await;
+    let mut statuses = vec![rest.status.clone()];
+    lines.push(TraceEvent::FinalState(rest));
+    lines.extend(sampler.finish());
+    if statuses == ["Completed"] {
+        test_cluster.cluster.installed = release.clone();
+    }
+    if statuses == ["Completed"] && script.roll_back {
+        statuses.push(
+            roll_back(
+                test_cluster,
+                &mut monitors,
+                script,
+                plan,
+                &before,
+                &mut lines,
+            )
+            .await,
+        );
+    }
+    if let Some(activity) = activity {
+        lines.extend(activity.finish(&test_cluster.cluster).await);
+    }
+    if script.fault == FaultKind::Added {
+        errors.extend(clean_up_extra_host(test_cluster).await);
+        errors.extend(monitors.unexpected_grant(EXTRA_HOST).await);
+    }
+    let tape = trace::gather(test_cluster, monitors, lines, &before).await;
+    // A database that ignores SIGTERM blocks every release, so no command can recover it.
+    if script.release != ReleaseKind::IgnoreTerm {
+        errors.extend(run_suggested_commands(test_cluster, release, before).await);
+    }
+    RoundResult {
+        tape,
+        statuses,
+        errors,
+        injected: matches!(injected, Some(Ok(_))),
+    }
+}
+
+/// Rolls back a completed plan, and returns the resulting status.
+async fn roll_back(
+    test_cluster: &mut FaultCluster,
+    monitors: &mut Monitors,
+    script: &Script,
+    plan: PlanId,
+    before: &Release,
+    lines: &mut Vec<TraceEvent>,
+) -> String {
+    let back = request_rollback(test_cluster, script, plan).await;
+    let refused = back.clone().err();
+    lines.push(TraceEvent::RollbackRequested { plan, refused });
+    let Ok(back) = back else {
+        return "back refused".to_owned();
+    };
+    lines.push(TraceEvent::Plan(Plan {
+        // A database that ignores SIGTERM also blocks the rollback.
+        sound: script.release != ReleaseKind::IgnoreTerm,
+        harms_clients: false,
+        ..trace_plan(back, before, script)
+    }));
+    let rest = wait_until_settled(test_cluster, monitors, back).await;
+    if rest.status == "Completed" {
+        test_cluster.cluster.installed = before.clone();
+    }
+    let status = format!("back {}", rest.status);
+    lines.push(TraceEvent::FinalState(rest));
+    status
+}
+
+async fn clean_up_extra_host(test_cluster: &mut FaultCluster) -> Option<String> {
+    match test_cluster.extra_host.take() {
+        // The fault's step was never reached, so the host never joined.
+        Some(_) => None,
+        None => membership::remove_extra_host(test_cluster).await.err(),
+    }
+}
+
+/// Runs the commands that `status` suggests until the cluster is healthy on one of the two
+/// releases. Returns the error if that fails.
+async fn run_suggested_commands(
+    test_cluster: &mut FaultCluster,
+    release: Release,
+    before: Release,
+) -> Option<String> {
+    match recovery::follow_suggestions(test_cluster).await {
+        Ok(version) if version == release.version => test_cluster.cluster.installed = release,
+        Ok(_) => test_cluster.cluster.installed = before,
+        Err(why) => return Some(why),
+    }
+    None
+}
+
+impl Monitors {
+    async fn start(test_cluster: &FaultCluster, script: &Script) -> Self {
+        let cluster = &test_cluster.cluster;
+        let clock = cluster.tools.clock;
+        let observed = test_cluster
+            .observed_hosts()
+            .map(|host| host.observer_target())
+            .collect();
+        let observer = Observer::start(observed, clock).unwrap();
+        stage::wait_all_healthy(cluster, &observer).await;
+        let paths = test_cluster.observed_hosts();
+        let paths = paths.map(|host| (host.name.clone(), host.install_path()));
+        let install = InstallWatcher::start(paths.collect(), clock).unwrap();
+        let front = front(test_cluster, script).await;
+        let all = async || front.in_rotation().len() == cluster.hosts.len();
+        wait_until(WAIT_TIMEOUT, "every database is in rotation", all).await;
+        let plan = load::LoadConfig {
+            balancer: front.address(),
+            connections: CONNECTIONS,
+            rate_per_s: RATE_PER_S,
+            write_every: load::WRITE_EVERY,
+            prefix: format!("round-{}", script.seed),
+        };
+        let load = Load::start(&plan, clock);
+        wait_until(WAIT_TIMEOUT, "the load runs", async || load.sent() > 50).await;
+        let mut journal = Journal::new(cluster.api.clone());
+        journal.fetch_new().await.unwrap();
+        Self {
+            begin: journal.records.len(),
+            from_ms: clock.now_ms(),
+            front,
+            load,
+            observer,
+            install,
+            journal,
+        }
+    }
+
+    /// Reports a violation if this node, which is in no plan, received a grant.
+    async fn unexpected_grant(&mut self, name: &str) -> Option<String> {
+        let facts = self.facts().await;
+        let granted = facts
+            .iter()
+            .find(|fact| matches!(fact, Fact::Granted { node, .. } if node.as_str() == name));
+        granted.map(|fact| format!("{name} is in no plan: {fact:?}"))
+    }
+
+    /// Returns the facts since the round started. After a failed read, the next call catches up.
+    async fn facts(&mut self) -> Vec<Fact> {
+        let _ = self.journal.fetch_new().await;
+        let records = self.journal.records[self.begin..].iter();
+        records.map(|record| record.fact.clone()).collect()
+    }
+}
+
+async fn front(test_cluster: &FaultCluster, script: &Script) -> Box<dyn LoadBalancer> {
+    let cluster = &test_cluster.cluster;
+    if script.haproxy {
+        return Box::new(Haproxy::start(cluster, AGENT_CHECK_INTERVAL).unwrap());
+    }
+    let backends = cluster.hosts.iter().map(|host| host.backend()).collect();
+    let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+    let balancer = Balancer::start(any, backends, cluster.tools.clock);
+    Box::new(balancer.await.unwrap())
+}
+
+/// Waits for the script's step, and returns the fault's target node. Returns `None` if the plan
+/// ends first.
+async fn wait_for_target(
+    test_cluster: &FaultCluster,
+    monitors: &mut Monitors,
+    script: &Script,
+    plan: PlanId,
+) -> Option<String> {
+    let end = Instant::now() + SETTLE_TIMEOUT;
+    let updating = loop {
+        let facts = monitors.facts().await;
+        let mut entered = facts.iter().filter_map(|fact| match fact {
+            Fact::StepEntered { node, step, .. }
+                if script.fault != FaultKind::FlipStaged && *step == script.step =>
+            {
+                Some(node.to_string())
+            }
+            Fact::NodeStatus { node, to, .. }
+                if script.fault == FaultKind::FlipStaged && to == "Staged" =>
+            {
+                Some(node.to_string())
+            }
+            _ => None,
+        });
+        if let Some(node) = entered.nth(script.passed as usize) {
+            break node;
+        }
+        if ended(&facts, plan).is_some() || Instant::now() >= end {
+            return None;
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    let leads = monitors.journal.leader().map(ToString::to_string);
+    Some(match script.target {
+        _ if script.fault == FaultKind::Added => EXTRA_HOST.to_owned(),
+        _ if !script.fault.keeps_backups() => {
+            membership::choose_node_to_remove(test_cluster, &updating, leads.as_deref())
+        }
+        FaultTarget::InHand => updating,
+        FaultTarget::Leader => match leads {
+            Some(leads) => leads,
+            None => leader(test_cluster).await,
+        },
+        FaultTarget::Other => {
+            let names = test_cluster.cluster.names();
+            let other = names.into_iter().find(|name| *name != updating);
+            other.unwrap()
+        }
+    })
+}
+
+/// Returns the plan's latest status if the plan has ended or paused.
+fn ended(facts: &[Fact], plan: PlanId) -> Option<String> {
+    let last = facts.iter().rev().find_map(|fact| match fact {
+        Fact::PlanStatus { plan: of, to, .. } if *of == plan => Some(to.clone()),
+        _ => None,
+    })?;
+    let rests = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
+    rests.contains(&last.as_str()).then_some(last)
+}
+
+/// Waits until the plan has ended or paused, and every host that can be ready is.
+async fn wait_until_settled(
+    test_cluster: &mut FaultCluster,
+    monitors: &mut Monitors,
+    plan: PlanId,
+) -> FinalState {
+    let end = Instant::now() + SETTLE_TIMEOUT;
+    let mut ended_status = None;
+    while Instant::now() < end {
+        test_cluster.restart_exited().await;
+        ended_status = ended(&monitors.facts().await, plan);
+        if ended_status.is_some() {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    let seen = || monitors.observer.observations();
+    let (at_ms, ready) =
+        final_state::wait_until_settled(&test_cluster.cluster, seen, WAIT_TIMEOUT).await;
+    let path = format!("/plans/{plan}");
+    let view = test_cluster
+        .api()
+        .get(&path, WAIT_TIMEOUT)
+        .await
+        .unwrap_or_default();
+    let view = &view["plan"];
+    FinalState {
+        at_ms,
+        plan: plan.to_string(),
+        status: ended_status
+            .or_else(|| view["status"].as_str().map(str::to_owned))
+            .unwrap_or_default(),
+        mixed: view["mixed"].as_bool().unwrap_or_default(),
+        next: view["next"].as_array().map_or(0, Vec::len),
+        ready,
+    }
+}

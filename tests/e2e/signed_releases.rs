@@ -1,0 +1,335 @@
+//! Tests signed releases through the CLI: rolling by version alone, revocation, update windows, and
+//! forgery by an attacker who controls the web server or a cluster host.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
+use aegis_updates_testbed::support::release::reference_node;
+use aegis_updates_testbed::support::wait::wait_until;
+use serde_json::{Value, json};
+
+use crate::roll_tracker::NAMES;
+use crate::signed_repository::SignedRepository;
+
+/// Runs `release trust` with this root file, for the repository `name` at the origin.
+pub async fn trust_repository(
+    cluster: &Cluster,
+    on: &str,
+    root: &str,
+    name: &str,
+) -> std::process::Output {
+    let url = cluster.origin.as_ref().unwrap().url(name);
+    run_cli(
+        cluster,
+        on,
+        &["--yes", "release", "trust", root, "--at", &url],
+    )
+    .await
+}
+
+async fn roll(cluster: &Cluster, on: &str, what: &[&str]) -> (bool, String) {
+    let words = [&["--yes", "roll"], what, &FAST_ROLL_FLAGS[..]].concat();
+    let done = run_cli(cluster, on, &words).await;
+    let output = String::from_utf8_lossy(&done.stderr) + String::from_utf8_lossy(&done.stdout);
+    (done.status.success(), output.into_owned())
+}
+
+pub async fn summary(cluster: &Cluster) -> Value {
+    let read = cluster.api.get("/summary", WAIT_TIMEOUT).await;
+    read.unwrap_or_default()
+}
+
+pub fn versions(summary: &Value) -> Vec<&str> {
+    let nodes = summary["nodes"].as_array().into_iter().flatten();
+    nodes.filter_map(|node| node["version"].as_str()).collect()
+}
+
+/// Rolls a signed release by version, then revokes releases that are installed, being rolled and
+/// being staged.
+#[tokio::test(flavor = "multi_thread")]
+async fn signed_release_rolls_by_version_and_can_be_revoked() {
+    let cluster = stage::cluster().await;
+    let observer = stage::observe(&cluster).await;
+    let signer = SignedRepository::new(&cluster, "releases").await;
+    let signed = signer.sign("1.1.0").await;
+    let trusted = trust_repository(&cluster, "n1", &signer.root(), "releases").await;
+    assert!(trusted.status.success(), "{trusted:?}");
+    let origin = cluster.origin.as_ref().unwrap();
+    let before = origin.sent();
+    let (rolled, output) = roll(&cluster, "n2", &["1.1.0"]).await;
+    assert!(rolled, "{output}");
+    let size = std::fs::metadata(&signed).unwrap().len();
+    let sent = origin.sent() - before;
+    println!("the origin sent {sent} bytes for a release of {size} on three hosts");
+    assert!(sent * 10 < size * 11, "{sent} of {size}");
+    assert_eq!(versions(&summary(&cluster).await), ["1.1.0"; 3]);
+
+    // Revoked while installed: the databases keep serving, and the summary suggests a rollback
+    // command.
+    signer.revoke("1.1.0").await;
+    let revoked = async || {
+        let summary = summary(&cluster).await;
+        let mut waits = summary["waits"].as_array().into_iter().flatten().cloned();
+        waits.find(|wait| wait["code"] == "revoked")
+    };
+    wait_until(
+        WAIT_TIMEOUT,
+        "the summary reports the revocation",
+        async || revoked().await.is_some(),
+    )
+    .await;
+    let command = revoked().await.unwrap()["help"][0]["command"].clone();
+    let command = command.as_str().unwrap().to_owned();
+    assert!(command.starts_with("aegis-updates rollback"), "{command}");
+    let words: Vec<&str> = command.split(' ').skip(1).chain(["--yes"]).collect();
+    run_cli_ok(&cluster, "n3", &words).await;
+    assert_eq!(versions(&summary(&cluster).await), ["1.0.0"; 3]);
+    let (rolled, output) = roll(&cluster, "n2", &["1.1.0"]).await;
+    assert!(!rolled && output.contains("it loses writes"), "{output}");
+
+    // Revoked during the roll: all nodes roll back automatically.
+    signer.sign("1.2.0").await;
+    let begun = async {
+        let leaves = async || {
+            let nodes = summary(&cluster).await;
+            versions(&nodes).contains(&"1.2.0")
+        };
+        wait_until(WAIT_TIMEOUT, "a node has it", leaves).await;
+        signer.revoke("1.2.0").await;
+    };
+    let ((rolled, output), ()) = tokio::join!(roll(&cluster, "n2", &["1.2.0"]), begun);
+    assert!(!rolled && output.contains("it loses writes"), "{output}");
+    assert_eq!(versions(&summary(&cluster).await), ["1.0.0"; 3]);
+
+    // Revoked during staging: no database is restarted.
+    signer.sign("1.3.0").await;
+    origin.block_downloads(Some("-1.3.0-"));
+    let starts = || NAMES.map(|name| observer.observations().starts(name, 0));
+    let before = starts();
+    let staging = async {
+        let stages = async || !summary(&cluster).await["progress"].is_null();
+        wait_until(WAIT_TIMEOUT, "it is being staged", stages).await;
+        signer.revoke("1.3.0").await;
+    };
+    let ((rolled, output), ()) = tokio::join!(roll(&cluster, "n3", &["1.3.0"]), staging);
+    assert!(!rolled && output.contains("it loses writes"), "{output}");
+    assert_eq!(starts(), before);
+    origin.block_downloads(None);
+    check_scope_rollback_policies(&cluster, &signer).await;
+}
+
+/// Revokes a release that two scopes run. One rolls back automatically, and the other stays failed
+/// until an operator rolls it back.
+async fn check_scope_rollback_policies(cluster: &Cluster, signer: &SignedRepository<'_>) {
+    for (name, nodes, rollback) in [("shop", "n1", "automatic"), ("bank", "n2,n3", "manual")] {
+        let set = [
+            "scope",
+            "set",
+            name,
+            "--nodes",
+            nodes,
+            "--rollback",
+            rollback,
+        ];
+        run_cli_ok(cluster, "n1", &set).await;
+    }
+    signer.sign("1.4.0").await;
+    let (rolled, output) = roll(cluster, "n2", &["1.4.0"]).await;
+    assert!(rolled && output.contains("stays in place"), "{output}");
+    signer.revoke("1.4.0").await;
+    let scope_states = async |wanted: Value| {
+        wait_until(WAIT_TIMEOUT, &format!("scopes are {wanted}"), async || {
+            let read = cluster
+                .api
+                .get("/scopes", WAIT_TIMEOUT)
+                .await
+                .unwrap_or_default();
+            let all = read["scopes"].as_array().into_iter().flatten();
+            let scope_states =
+                |one: &Value| json!([one["residency"], one["transition"], one["failure"]]);
+            all.map(scope_states).collect::<Value>() == wanted
+        })
+        .await;
+    };
+    let [stays, left] =
+        ["target_only", "legacy_only"].map(|runs| json!([runs, "idle", "release_revoked"]));
+    scope_states(json!([stays, left])).await;
+    run_cli_ok(cluster, "n3", &["--yes", "rollback"]).await;
+    scope_states(json!([left, left])).await;
+}
+
+/// Hosts fetch a release in advance, because the update window may be short and the origin slow.
+#[tokio::test(flavor = "multi_thread")]
+async fn release_is_prefetched_before_its_activation_time() {
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let signer = SignedRepository::new(&cluster, "releases").await;
+    let later = ["--not-before", "2999-01-01T00:00"];
+    let signed = signer.sign_with("1.1.0", &later).await;
+    let origin = cluster.origin.as_ref().unwrap();
+    let before = origin.sent();
+    let trusted = trust_repository(&cluster, "n1", &signer.root(), "releases").await;
+    assert!(trusted.status.success(), "{trusted:?}");
+    let hours = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
+    run_cli_ok(&cluster, "n2", &hours).await;
+    let bytes = std::fs::read(&signed).unwrap();
+    let name = Digest::of(&bytes).to_string();
+    wait_until(WAIT_TIMEOUT, "every host has it", async || {
+        let mut hosts = cluster.hosts.iter();
+        hosts.all(|host| {
+            host.directory
+                .join("updater/artifacts")
+                .join(&name)
+                .exists()
+        })
+    })
+    .await;
+    let sent = origin.sent() - before;
+    assert!(
+        sent * 10 < bytes.len() as u64 * 12,
+        "{sent} of {}",
+        bytes.len()
+    );
+    let summary = summary(&cluster).await;
+    assert!(summary["progress"].is_null(), "{summary}");
+    assert_eq!(versions(&summary), ["1.0.0"; 3]);
+
+    let shown = run_cli(&cluster, "n3", &["release", "show", "v1.1.0", "-o", "json"]).await;
+    let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
+    assert_eq!(shown["activation"]["decision"], "defer", "{shown}");
+    assert_eq!(shown["activation"]["reasons"][0]["code"], "too_early");
+    let evaluated = run_cli(
+        &cluster,
+        "n1",
+        &["policy", "evaluate", "1.1.0", "-o", "name"],
+    )
+    .await;
+    assert_eq!(
+        (evaluated.status.code(), &evaluated.stdout[..]),
+        (Some(3), &b"defer\n"[..])
+    );
+    let shown = run_cli(&cluster, "n1", &["policy", "get", "-o", "json"]).await;
+    let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
+    assert_eq!(shown["activation"]["window"], hours[4], "{shown}");
+    for (built, code) in [(signed, 0), (reference_node(), 3)] {
+        let verify = [
+            "release",
+            "verify",
+            "1.1.0",
+            "--rebuilt",
+            built.to_str().unwrap(),
+        ];
+        let done = run_cli(&cluster, "n1", &verify).await;
+        assert_eq!(done.status.code(), Some(code), "{done:?}");
+    }
+}
+
+/// Without any `roll` command, the cluster installs a signed release and rolls it back when it is
+/// revoked.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "two rolls at an operator's pace take five minutes: cargo test --test e2e hours -- --ignored"]
+async fn cluster_follows_repository_within_window_hours() {
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let signer = SignedRepository::new(&cluster, "releases").await;
+    signer.sign("1.1.0").await;
+    let trusted = trust_repository(&cluster, "n1", &signer.root(), "releases").await;
+    assert!(trusted.status.success(), "{trusted:?}");
+    let hours = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
+    run_cli_ok(&cluster, "n2", &hours).await;
+    let runs = async |version: &str| {
+        let what = format!("every node runs {version}");
+        wait_until(5 * WAIT_TIMEOUT, &what, async || {
+            let summary = summary(&cluster).await;
+            summary["progress"].is_null() && versions(&summary) == [version; 3]
+        })
+        .await;
+    };
+    runs("1.1.0").await;
+    signer.revoke("1.1.0").await;
+    runs("1.0.0").await;
+}
+
+/// An attacker who controls n3 proposes an unsigned binary and then a repository with another root,
+/// and the other hosts reject both.
+#[tokio::test(flavor = "multi_thread")]
+async fn compromised_host_cannot_distribute_a_binary() {
+    let mut cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let hostile = cluster.host("n3").unwrap().config_path();
+    let text = std::fs::read_to_string(&hostile).unwrap();
+    let lax = text.replace("allow_unsigned = false", "allow_unsigned = true");
+    assert_ne!(text, lax);
+    std::fs::write(&hostile, lax).unwrap();
+    cluster.host_mut("n3").unwrap().stop().await.unwrap();
+    cluster.start_daemon("n3").unwrap();
+    cluster.wait_for_api("n3").await.unwrap();
+
+    let signer = SignedRepository::new(&cluster, "releases").await;
+    let signed = signer.sign("1.1.0").await;
+    let trusted = trust_repository(&cluster, "n1", &signer.root(), "releases").await;
+    assert!(trusted.status.success(), "{trusted:?}");
+    // Wait until every host has stored the root.
+    wait_until(WAIT_TIMEOUT, "all have the root", async || {
+        let mut hosts = cluster.hosts.iter();
+        hosts.all(|host| host.directory.join("updater/trust/root.json").exists())
+    })
+    .await;
+
+    // An unsigned binary, given by URL and digest, through a daemon that allows it.
+    let forged = cluster.origin.as_ref().unwrap().path("forged");
+    let recipe = Recipe::healthy("6.6.6");
+    let release = recipe.build(&reference_node(), &forged).await.unwrap();
+    let url = cluster.origin.as_ref().unwrap().url("forged");
+    let unsigned = ["6.6.6", "--url", &url, "--sha256", &release.sha256];
+    let (rolled, output) = roll(&cluster, "n1", &unsigned).await;
+    assert!(
+        !rolled && output.contains("has no signed release"),
+        "{output}"
+    );
+    let (rolled, output) = roll(&cluster, "n3", &unsigned).await;
+    assert!(
+        !rolled && output.contains("is not a signed release"),
+        "{output}"
+    );
+
+    // A complete, correctly signed repository under the attacker's own root.
+    let own = SignedRepository::new(&cluster, "own").await;
+    own.sign("6.6.6").await;
+    let replaced = trust_repository(&cluster, "n1", &own.root(), "own").await;
+    assert!(!replaced.status.success());
+    let root = std::fs::read_to_string(own.root()).unwrap();
+    let url = cluster.origin.as_ref().unwrap().url("own");
+    // Overwrite the root file. If it were deleted, the daemon would immediately restore the
+    // cluster's root.
+    let broken_into = &cluster.host("n3").unwrap().directory;
+    std::fs::write(broken_into.join("updater/trust/root.json"), &root).unwrap();
+    let api = cluster.host("n3").unwrap().ports.api.address();
+    let body = json!({ "url": url, "root": root });
+    let put = cluster
+        .api
+        .request(&api, "POST", "/roots", Some(&body), Some("own"));
+    let put = put.await.unwrap();
+    assert!(put.status.is_success(), "{put:?}");
+    let (rolled, output) = roll(&cluster, "n3", &["6.6.6"]).await;
+    assert!(
+        !rolled && output.contains("failed to verify the release repository"),
+        "{output}"
+    );
+
+    for host in &cluster.hosts {
+        let staged = host
+            .directory
+            .join("updater/artifacts")
+            .join(&release.sha256);
+        assert!(
+            host.name == "n3" || !staged.exists(),
+            "{} staged it",
+            host.name
+        );
+    }
+    assert_eq!(versions(&summary(&cluster).await), ["1.0.0"; 3]);
+    assert!(signed.exists());
+}

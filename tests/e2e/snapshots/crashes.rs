@@ -1,0 +1,201 @@
+//! Kills or freezes the leader, or the follower that proposed a state snapshot, at each step of the
+//! snapshot. The links are delayed until then, so that each step lasts long enough to be observed.
+
+use std::time::Duration;
+
+use aegis_updates_api::snapshots::{Snapshot, SnapshotStatus, Snapshots};
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::SnapshotId;
+use aegis_updates_testbed::api::{self, Api};
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::{wait_for, wait_until};
+use aegis_updates_testbed::timings::Timings;
+use aegis_updates_testbed::trace::TraceEvent;
+use futures_util::future::join_all;
+use serde_json::json;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::{check_fences, clients, fence, wait_for_end, write};
+use crate::quorum_loss::{StopMode, resume_daemons, stop_daemons};
+use crate::roll_tracker::NAMES;
+use crate::rounds::fault_cluster::FaultCluster;
+use crate::rounds::faults::leader;
+
+/// The one-way link delay. A response must still arrive well within a heartbeat.
+const DELAY: Duration = Duration::from_millis(25);
+const HEARTBEAT: Millis = Millis(250);
+/// Delay between two writes to one member.
+const WRITE_INTERVAL: Duration = Duration::from_millis(60);
+/// A step may pass between two polls, in which case the test takes another snapshot.
+const TRIES_MAX: usize = 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// The snapshot is in the log, and waits for the database backups.
+    Proposed,
+    /// The write fence is up, and no member has reported its digest.
+    Fenced,
+    /// One member has reported its digest, which is not a majority.
+    Approved,
+    Committed,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Victim {
+    Leader,
+    Proposer,
+}
+
+impl Step {
+    fn of(snapshot: &Snapshot) -> Self {
+        match snapshot.status {
+            SnapshotStatus::Waiting => Self::Proposed,
+            SnapshotStatus::Fenced if snapshot.members.is_empty() => Self::Fenced,
+            SnapshotStatus::Fenced => Self::Approved,
+            SnapshotStatus::Committed => Self::Committed,
+            SnapshotStatus::Aborted => panic!("{snapshot:?}"),
+        }
+    }
+}
+
+/// Returns the newest snapshot in this member's local state.
+async fn newest_at(api: &Api) -> Option<Snapshot> {
+    let path = "/snapshots?consistency=local";
+    let response = api.request(&api.members[0], "GET", path, None, None).await;
+    let all: Snapshots = api::parse(response.ok()?.body).ok()?;
+    all.snapshots.into_iter().next()
+}
+
+struct Fixture {
+    test_cluster: FaultCluster,
+    /// One client for each member.
+    readers: [Api; 3],
+    fences: Vec<TraceEvent>,
+}
+
+impl Fixture {
+    /// Takes one snapshot, and stops the victim as soon as it shows `step`. Returns `false` if the
+    /// step was missed.
+    async fn interrupt_snapshot(&mut self, victim: Victim, mode: StopMode, step: Step) -> bool {
+        let leads = leader(&self.test_cluster).await;
+        let leads = NAMES.iter().position(|name| *name == leads).unwrap();
+        let (proposer, third) = ((leads + 1) % 3, (leads + 2) % 3);
+        let victim_index = match victim {
+            Victim::Leader => leads,
+            Victim::Proposer => proposer,
+        };
+        let id = SnapshotId(self.fences.len() as u64 + 1);
+        let mut api = self.test_cluster.api().clone();
+        api.members = [proposer, third]
+            .map(|host| api.members[host].clone())
+            .into();
+        self.test_cluster.links.delay(DELAY);
+        // If its member goes down, the client retries at the next one with the same idempotency
+        // key.
+        let proposal = tokio::spawn(async move {
+            let body = json!({ "databases": step == Step::Proposed });
+            api.post("/snapshots", &body, &id.to_string(), WAIT_TIMEOUT)
+                .await
+        });
+        let seen = wait_for(WAIT_TIMEOUT, "the step is reached", async || {
+            let newest = newest_at(&self.readers[victim_index]).await;
+            let seen = Step::of(&newest.filter(|newest| newest.id == id)?);
+            [step, Step::Committed].contains(&seen).then_some(seen)
+        })
+        .await;
+        let is_hit = seen == step;
+        let names = Vec::from_iter(is_hit.then(|| NAMES[victim_index].to_owned()));
+        stop_daemons(&mut self.test_cluster.cluster, &names, mode).await;
+        self.test_cluster.links.heal();
+        self.assert_progress_without_victim(third, step).await;
+        resume_daemons(&mut self.test_cluster.cluster, &names, mode).await;
+        self.test_cluster.refresh_pids();
+        let response = proposal.await.unwrap().unwrap();
+        assert_eq!(response["snapshot"]["id"], json!(id));
+        let taken = wait_for_end(&self.readers[victim_index], id).await;
+        assert_eq!(
+            (taken.status, taken.differ.len()),
+            (SnapshotStatus::Committed, 0)
+        );
+        self.fences.push(fence(&taken));
+        is_hit
+    }
+
+    /// Asserts that another member accepts writes while the victim is down. The snapshot must also
+    /// commit, unless it is waiting for the victim's backup.
+    async fn assert_progress_without_victim(&self, third: usize, step: Step) {
+        let api = &self.readers[third];
+        let id = SnapshotId(self.fences.len() as u64 + 1);
+        if step != Step::Proposed {
+            assert_eq!(
+                wait_for_end(api, id).await.status,
+                SnapshotStatus::Committed
+            );
+        }
+        let mut tries = 0;
+        wait_until(WAIT_TIMEOUT, "a write is acknowledged", async || {
+            tries += 1;
+            let written = write(api, &api.members[0], format!("after-{id}-{tries}")).await;
+            matches!(written, Some(TraceEvent::Write { status: 201, .. }))
+        })
+        .await;
+    }
+}
+
+async fn writes(api: Api, host: usize, over: CancellationToken) -> Vec<TraceEvent> {
+    let (mut lines, mut number) = (Vec::new(), 0);
+    while !over.is_cancelled() {
+        number += 1;
+        lines.extend(write(&api, &api.members[0], format!("w-{host}-{number}")).await);
+        sleep(WRITE_INTERVAL).await;
+    }
+    lines
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fence_is_lifted_after_crash_at_any_step() {
+    let timings = Timings {
+        heartbeat: HEARTBEAT,
+        ..Timings::DEMO
+    };
+    let test_cluster = FaultCluster::new(timings).await;
+    stage::observe(&test_cluster.cluster).await;
+    let over = CancellationToken::new();
+    let writers = clients(&test_cluster.cluster, "writer")
+        .await
+        .into_iter()
+        .zip(0..);
+    let writers = writers.map(|(api, host)| tokio::spawn(writes(api, host, over.clone())));
+    let mut fixture = Fixture {
+        readers: clients(&test_cluster.cluster, "looker").await,
+        test_cluster,
+        fences: Vec::new(),
+    };
+    let writers: Vec<_> = writers.collect();
+    for mode in [StopMode::Killed, StopMode::Frozen] {
+        for victim in [Victim::Proposer, Victim::Leader] {
+            for step in [
+                Step::Proposed,
+                Step::Fenced,
+                Step::Approved,
+                Step::Committed,
+            ] {
+                let mut tries = 1;
+                while !fixture.interrupt_snapshot(victim, mode, step).await {
+                    tries += 1;
+                    assert!(tries <= TRIES_MAX, "{victim:?} never showed {step:?}");
+                }
+                println!("{victim:?} {mode:?} at {step:?}, in try {tries}");
+            }
+        }
+    }
+    over.cancel();
+    let written = join_all(writers).await.into_iter().flat_map(Result::unwrap);
+    check_fences(
+        &fixture.test_cluster.cluster,
+        written.chain(fixture.fences).collect(),
+    )
+    .await;
+}

@@ -1,0 +1,99 @@
+//! Tests state snapshots when members' states have diverged. One diverged member is reported. With
+//! two there is no majority, so the write fence stays up until it times out.
+
+use std::time::Duration;
+
+use aegis_updates_api::snapshots::SnapshotStatus;
+use aegis_updates_core::base::limits::FENCE_MAX;
+use aegis_updates_testbed::api::Api;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok};
+use aegis_updates_testbed::support::wait::wait_until;
+use aegis_updates_testbed::trace::TraceEvent;
+use futures_util::future::join_all;
+use rocksdb::{DB, Options};
+use tokio::time::sleep;
+
+use super::{check_fences, clients, fence, propose, wait_for_end, write};
+
+/// Each member receives `BATCHES` times `AT_ONCE` writes, which is exactly one token's burst limit.
+const BATCHES: usize = 10;
+const AT_ONCE: usize = 10;
+/// Delay between writes while waiting for the fence to be lifted.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Flips a bit in a member's stored state. As with a memory error before the write, the store's
+/// checksums stay valid.
+async fn flip_state_bit(cluster: &mut Cluster, name: &str, bit: u8) {
+    run_cli_ok(cluster, name, &["scope", "show", "shop"]).await;
+    let host = cluster.host_mut(name).unwrap();
+    host.stop().await.unwrap();
+    {
+        let (path, options) = (host.directory.join("updater/raft/db"), Options::default());
+        let store = DB::open_cf(&options, &path, DB::list_cf(&options, &path).unwrap()).unwrap();
+        let state = store.cf_handle("state").unwrap();
+        let mut row = store.get_cf(&state, "scope/shop").unwrap().unwrap();
+        let at = row.windows(2).position(|name| name == b"n2").unwrap();
+        row[at + 1] ^= bit;
+        store.put_cf(&state, "scope/shop", row).unwrap();
+    }
+    cluster.start_daemon(name).unwrap();
+    cluster.wait_for_api(name).await.unwrap();
+    run_cli_ok(cluster, name, &["scope", "show", "shop"]).await;
+}
+
+/// Sends a hundred writes that must all be fenced, then keeps writing until one is acknowledged.
+async fn writes_through_the_fence(api: &Api, host: usize) -> Vec<TraceEvent> {
+    let nth = |number| write(api, &api.members[0], format!("w-{host}-{number}"));
+    let mut lines = Vec::new();
+    for batch in 0..BATCHES {
+        let at_once = (0..AT_ONCE).map(|number| nth(batch * AT_ONCE + number));
+        lines.extend(join_all(at_once).await.into_iter().flatten());
+    }
+    let is = |line: &TraceEvent, wanted| matches!(line, TraceEvent::Write { status, .. } if *status == wanted);
+    let fenced = lines.iter().filter(|line| is(line, 423)).count();
+    assert_eq!(fenced, BATCHES * AT_ONCE, "{lines:?}");
+    let mut number = lines.len();
+    wait_until(WAIT_TIMEOUT, "a write is acknowledged", async || {
+        sleep(RETRY_INTERVAL).await;
+        number += 1;
+        lines.extend(nth(number).await);
+        lines.iter().any(|line| is(line, 201))
+    })
+    .await;
+    let fenced = lines.iter().filter(|line| is(line, 423)).count();
+    println!("n{}: {fenced} writes were answered 423", host + 1);
+    lines
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn divergence_is_reported_and_write_fence_times_out() {
+    let mut cluster = stage::cluster().await;
+    let writers = clients(&cluster, "writer").await;
+    run_cli_ok(&cluster, "n3", &["scope", "set", "shop", "--nodes", "n2"]).await;
+    flip_state_bit(&mut cluster, "n3", 0b001).await;
+    let first = propose(&cluster.api, "first").await;
+    let first = wait_for_end(&cluster.api, first.id).await;
+    assert_eq!(first.status, SnapshotStatus::Committed);
+    wait_until(WAIT_TIMEOUT, "status names it", async || {
+        let stdout = String::from_utf8(run_cli(&cluster, "n1", &["status"]).await.stdout).unwrap();
+        let first = stdout.lines().next().unwrap_or_default();
+        ["ATTENTION", "n3", "has diverged"]
+            .iter()
+            .all(|word| first.contains(word))
+    })
+    .await;
+
+    // No two members agree now, so the next snapshot can end only by timing out, although all are
+    // reachable.
+    flip_state_bit(&mut cluster, "n2", 0b100).await;
+    let second = propose(&cluster.api, "second").await;
+    let each = writers.iter().zip(0..);
+    let each = each.map(|(api, host)| writes_through_the_fence(api, host));
+    let mut lines = join_all(each).await.concat();
+    lines.extend([fence(&first), fence(&second)]);
+    let second = wait_for_end(&cluster.api, second.id).await;
+    assert_eq!(second.status, SnapshotStatus::Aborted);
+    assert!(check_fences(&cluster, lines).await >= FENCE_MAX.0);
+}

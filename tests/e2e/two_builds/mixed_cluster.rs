@@ -1,0 +1,246 @@
+//! A cluster whose daemons can be replaced by another build while plans run. A failed assertion
+//! prints every member's state and log.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_testbed::api::ApiResponse;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::timings::Timings;
+use aegis_updates_testbed::{scenarios, stage};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::digests::STATE;
+
+/// Time for a plan over all nodes on a busy machine, during which every daemon is replaced once.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(240);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
+/// How many lines of each daemon's log to print on a failure.
+const LAST_LINES: usize = 40;
+const ACTIVE_STATUSES: [&str; 3] = ["InProgress", "Paused", "RollingBack"];
+
+pub struct MixedCluster {
+    pub cluster: Cluster,
+    /// The installed binary. An upgrade replaces it as a package does, so supervisors follow it.
+    installed: tempfile::TempDir,
+    /// How many daemons have been replaced so far.
+    pub exchanged: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Build {
+    Released,
+    Current,
+}
+
+impl Build {
+    pub fn program(self) -> PathBuf {
+        match self {
+            Self::Released => std::env::var_os("RELEASED_BUILD")
+                .expect("run this test with `cargo xtask upgrade`")
+                .into(),
+            Self::Current => env!("CARGO_BIN_EXE_aegis-updates").into(),
+        }
+    }
+
+    /// Atomically replaces the binary in `directory`, and returns its path.
+    fn install(self, directory: &Path) -> PathBuf {
+        let (new, path) = (directory.join("new"), directory.join("aegis-updates"));
+        let copied = Command::new("cp").arg(self.program()).arg(&new).status();
+        assert!(copied.unwrap().success());
+        std::fs::rename(new, &path).unwrap();
+        path
+    }
+}
+
+impl MixedCluster {
+    /// Forms a cluster with the released build.
+    pub async fn form(timings: Timings) -> Self {
+        let installed = tempfile::tempdir().unwrap();
+        let mut tools = stage::tools(timings);
+        tools.updater = Build::Released.install(installed.path());
+        let cluster = Cluster::form(tools, &Recipe::healthy("1.0.0"))
+            .await
+            .unwrap();
+        Self {
+            cluster,
+            installed,
+            exchanged: 0,
+        }
+    }
+
+    /// Stops a host's daemon gracefully, and starts `build` in its place.
+    pub async fn replace_daemon(&mut self, name: &str, build: Build) {
+        let ended = self.cluster.host_mut(name).unwrap().stop().await.unwrap();
+        let ended = format!("{ended}");
+        self.ensure(ended == "exit status: 0", &format!("{name} ended: {ended}"))
+            .await;
+        self.start(name, build).await;
+        self.exchanged += 1;
+    }
+
+    /// Installs and starts `build` on a host. Returns once both the member and the leader report
+    /// that build.
+    pub async fn start(&mut self, name: &str, build: Build) {
+        build.install(self.installed.path());
+        self.cluster.start_daemon(name).unwrap();
+        let answers = self.cluster.wait_for_api(name).await;
+        let is_up = answers.is_ok();
+        self.ensure(is_up, &format!("{name} as {build:?}: {answers:?}"))
+            .await;
+        let newest = match build {
+            Build::Released => 1,
+            Build::Current => 2,
+        };
+        let member = self.address(name);
+        let what = format!("{name} is a member again, as {build:?}");
+        self.until(WAIT_TIMEOUT, &what, async |mixed| {
+            let local = mixed.request(&member, "GET", STATE, None).await?;
+            let members = mixed
+                .request(&member, "GET", "/cluster/members", None)
+                .await?;
+            // Until the leader hears from the new daemon, it reports what the previous one
+            // supported.
+            let mut members = members.body["members"].as_array()?.iter();
+            let leader_knows =
+                members.any(|one| one["node"] == name && one["supports"]["newest"] == newest);
+            (leader_knows && local.body["asked"]["supports"]["newest"] == newest).then_some(())
+        })
+        .await;
+    }
+
+    pub fn address(&self, name: &str) -> String {
+        self.cluster.host(name).unwrap().ports.api.address()
+    }
+
+    /// Sends one request to one member.
+    pub async fn request(
+        &self,
+        member: &str,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Option<ApiResponse> {
+        let pending = self.cluster.api.request(member, method, path, body, None);
+        pending.await.ok()
+    }
+
+    /// Repeats a POST to one member until the response is not a 503.
+    pub async fn post_until_available(&self, name: &str, path: &str, body: &Value) -> ApiResponse {
+        let member = self.address(name);
+        let what = format!("POST {path} at {name} is answered");
+        self.until(WAIT_TIMEOUT, &what, async |mixed| {
+            let response = mixed.request(&member, "POST", path, Some(body)).await?;
+            (response.status.as_u16() != 503).then_some(response)
+        })
+        .await
+    }
+
+    /// Starts a plan for these nodes, and waits until one of them is being updated.
+    pub async fn begin_plan(&mut self, version: &str, nodes: &[&str]) -> String {
+        let published = self
+            .cluster
+            .publish(&Recipe::healthy(version), version)
+            .await;
+        let (release, url) = published.unwrap();
+        let mut body =
+            scenarios::plan_body(&self.cluster, &release, &url, OnNodeFailure::RollbackNode);
+        body["nodes"] = json!(nodes);
+        let api = self.cluster.api.clone();
+        let key = format!("create-{version}");
+        let created = api.post("/plan", &body, &key, WAIT_TIMEOUT).await.unwrap();
+        let plan = created["plan"]["id"].as_str().unwrap().to_owned();
+        let execute = json!({ "plan_id": plan });
+        self.until(WAIT_TIMEOUT, "the plan is executed", async |mixed| {
+            let member = &mixed.cluster.api.members[0];
+            let response = mixed
+                .request(member, "POST", "/execute", Some(&execute))
+                .await?;
+            let live =
+                response.body["code"] == "wrong_status" || response.body["code"] == "plan_live";
+            (response.status.is_success() || live).then_some(())
+        })
+        .await;
+        self.until(WAIT_TIMEOUT, "a node is being updated", async |mixed| {
+            let nodes = mixed.cluster.api.get("/nodes", WAIT_TIMEOUT).await.ok()?;
+            let mut nodes = nodes["nodes"].as_array()?.iter();
+            nodes.any(|node| node["in_hand"] == true).then_some(())
+        })
+        .await;
+        plan
+    }
+
+    pub async fn status(&self, plan: &str) -> Option<String> {
+        let path = format!("/plans/{plan}");
+        let shown = self.cluster.api.get(&path, WAIT_TIMEOUT).await.ok()?;
+        shown["plan"]["status"].as_str().map(str::to_owned)
+    }
+
+    pub async fn wait_for_completion(&self, plan: &str) {
+        let ended = self
+            .until(PLAN_TIMEOUT, &format!("{plan} ends"), async |mixed| {
+                let status = mixed.status(plan).await?;
+                (!ACTIVE_STATUSES.contains(&status.as_str())).then_some(status)
+            })
+            .await;
+        self.ensure(ended == "Completed", &format!("{plan} ended {ended}"))
+            .await;
+    }
+
+    /// Polls `question` until it returns a value. Panics with diagnostics on a timeout.
+    pub async fn until<T>(
+        &self,
+        timeout: Duration,
+        what: &str,
+        mut question: impl AsyncFnMut(&Self) -> Option<T>,
+    ) -> T {
+        let end = Instant::now() + timeout;
+        loop {
+            if let Some(response) = question(self).await {
+                return response;
+            }
+            if Instant::now() >= end {
+                self.ensure(
+                    false,
+                    &format!("timed out after {timeout:?} waiting until {what}"),
+                )
+                .await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Panics with diagnostics unless `holds` is true.
+    pub async fn ensure(&self, holds: bool, what: &str) {
+        if !holds {
+            panic!("{what}\n{}", self.diagnostics().await);
+        }
+    }
+
+    /// Returns every member's local state and the end of its log.
+    async fn diagnostics(&self) -> String {
+        let mut report = String::new();
+        for host in &self.cluster.hosts {
+            let member = host.ports.api.address();
+            report += &format!("\n--- {} (pid {:?})\n", host.name, host.daemon_pid());
+            for path in [
+                STATE,
+                "/nodes?consistency=local",
+                "/plans?consistency=local",
+            ] {
+                let response = self.request(&member, "GET", path, None).await;
+                let body = response.map(|response| response.body.to_string());
+                report += &format!("GET {path}: {}\n", body.unwrap_or_default());
+            }
+            let log = std::fs::read_to_string(host.daemon_log()).unwrap_or_default();
+            let lines: Vec<_> = log.lines().collect();
+            report += &lines[lines.len().saturating_sub(LAST_LINES)..].join("\n");
+        }
+        report
+    }
+}

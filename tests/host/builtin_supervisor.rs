@@ -1,0 +1,520 @@
+//! Tests the built-in supervisor with a real database process. The database outlives the daemon,
+//! restarts after a crash, and receives one signal per stop.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::MetadataExt as _;
+use std::process::Command;
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::host_machine::LaunchConfig;
+use aegis_updates_host::binary::{
+    Applied, Running as Source, apply_binary, backup_current_binary, prepare,
+};
+use aegis_updates_host::process::{Error, ProcessManager, count_active_connections, proc};
+use aegis_updates_host::supervisor::{DesiredState, Status, write_allowed};
+use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
+use aegis_updates_testbed::support::release::Recipe;
+use aegis_updates_testbed::support::wait::wait_until;
+use tokio::time::Instant;
+
+use crate::test_host::{TestHost, TmpfsMount, kill, manager_with_binary};
+
+#[tokio::test]
+async fn database_outlives_daemon_and_accepts_writes() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let mut daemon = host.start_as_daemon().await;
+    host.place.wait_healthy().await;
+    let before = host.running().await;
+    let supervisor = host.status().await.supervisor_pid;
+    assert_eq!(
+        proc::session(supervisor),
+        Some(supervisor),
+        "a session of its own"
+    );
+    assert_eq!(
+        proc::session(before.identity.pid),
+        Some(before.identity.pid)
+    );
+    let mut writes = 0;
+    for _ in 0..3 {
+        daemon.kill().await.unwrap();
+        for _ in 0..20 {
+            assert!(host.place.put(&format!("key-{writes}"), "value").await);
+            writes += 1;
+        }
+        daemon = host.start_as_daemon().await;
+        assert_eq!(host.running().await, before);
+        assert_eq!(
+            host.status().await.supervisor_pid,
+            supervisor,
+            "found again, not started again"
+        );
+    }
+    for number in 0..writes {
+        let read = host.place.read(&format!("key-{number}")).await;
+        assert_eq!(read.as_deref(), Some("value"));
+    }
+    assert_eq!(host.status().await.restarts, 0);
+}
+
+#[tokio::test]
+async fn database_gets_clean_environment_and_log_file() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let running = host.start().await;
+    let path = format!("/proc/{}/environ", running.identity.pid);
+    let environment = fs::read_to_string(path).unwrap();
+    let mut names: Vec<_> = environment.split_terminator('\0').collect();
+    names.sort_unstable();
+    assert_eq!(
+        names,
+        ["REFERENCE_HEARTBEAT_MS=100", "REFERENCE_JOIN_MS=50"]
+    );
+    for (descriptor, target) in [
+        (0, "/dev/null".into()),
+        (1, host.settings.log.clone()),
+        (2, host.settings.log.clone()),
+    ] {
+        let link = format!("/proc/{}/fd/{descriptor}", running.identity.pid);
+        assert_eq!(fs::read_link(link).unwrap(), target);
+    }
+    assert!(!fs::read_to_string(&host.settings.log).unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn crash_triggers_restart_and_records_exit_status() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let first = host.start().await;
+    let killed = Instant::now();
+    kill(first.identity.pid);
+    let status = host
+        .wait_status("it runs again", |status| {
+            status
+                .database
+                .is_some_and(|process| process != first.identity)
+        })
+        .await;
+    assert!(
+        Instant::now() - killed >= Duration::from_millis(500),
+        "the first backoff"
+    );
+    let exit = status.last_exit.unwrap();
+    assert_eq!(
+        (exit.life, exit.signal, exit.code),
+        (first.identity, Some(9), None)
+    );
+    assert_eq!(
+        (status.restarts, status.crash_loop, exit.asked),
+        (1, false, false)
+    );
+    host.place.wait_healthy().await;
+}
+
+/// A package upgrade replaces the `aegis-updates` binary, and the new daemon asks the supervisor to
+/// re-exec.
+#[tokio::test]
+async fn supervisor_re_execs_upgraded_binary() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let program = host.root.path().join("aegis-updates");
+    let install = || {
+        let newer = program.with_extension("new");
+        let copied = Command::new("cp")
+            .arg(std::env::current_exe().unwrap())
+            .arg(&newer)
+            .status();
+        assert!(copied.unwrap().success());
+        fs::rename(newer, &program).unwrap();
+        fs::metadata(&program).unwrap().ino()
+    };
+    install();
+    let manager = || manager_with_binary(&program, &host.settings, host.place.port.number);
+    manager().ensure_supervisor().await.unwrap();
+    host.place.wait_healthy().await;
+    let (before, pid) = (host.running().await, host.status().await.supervisor_pid);
+    let newest = install();
+    manager().ensure_manager_running().await.unwrap();
+    let runs = || fs::metadata(format!("/proc/{pid}/exe")).map(|file| file.ino());
+    wait_until(
+        NODE_TIMEOUT,
+        "the supervisor runs the new binary",
+        async || runs().ok() == Some(newest),
+    )
+    .await;
+    let status = host.wait_status("it answers again", |_| true).await;
+    assert_eq!((status.supervisor_pid, host.running().await), (pid, before));
+
+    kill(before.identity.pid);
+    let started = |status: &Status| {
+        status
+            .database
+            .is_some_and(|process| process != before.identity)
+    };
+    let status = host.wait_status("the database runs again", started).await;
+    let exit = status.last_exit.unwrap();
+    assert_eq!(
+        (exit.life, exit.signal),
+        (before.identity, Some(9)),
+        "still its child"
+    );
+}
+
+#[tokio::test]
+async fn stop_is_idempotent_and_keeps_database_down() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let first = host.start().await;
+    assert!(host.place.put("key", "value").await);
+    host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
+    host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
+    assert_eq!(host.manager.find_process().await.unwrap(), None);
+    let status = host.status().await;
+    let exit = status.last_exit.clone().unwrap();
+    assert_eq!((exit.code, exit.asked), (Some(0), true));
+    assert_eq!((status.desired, status.restarts), (DesiredState::Down, 0));
+
+    // The database stays down even if the supervisor is killed and restarted.
+    kill(status.supervisor_pid);
+    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
+        proc::start_ticks(status.supervisor_pid).is_none()
+    })
+    .await;
+    let status = host.manager.ensure_supervisor().await.unwrap();
+    assert_eq!(
+        (status.desired, status.database),
+        (DesiredState::Down, None)
+    );
+
+    let second = host
+        .manager
+        .start(
+            host.installed_digest(),
+            LaunchConfig::Configured { plan: PlanId(1) },
+        )
+        .await
+        .unwrap();
+    assert_eq!(host.running().await.digest, host.installed_digest());
+    assert_ne!(second, first.identity);
+    let again = host
+        .manager
+        .start(
+            host.installed_digest(),
+            LaunchConfig::Configured { plan: PlanId(1) },
+        )
+        .await
+        .unwrap();
+    assert_eq!(again, second, "started once");
+    host.place.wait_healthy().await;
+    assert_eq!(host.place.read("key").await.as_deref(), Some("value"));
+}
+
+#[tokio::test]
+async fn stop_timeout_kills_only_if_configured() {
+    let mut host = TestHost::new(&Recipe::faulty("1.0.0", "ignore-term"));
+    let running = host.start().await;
+    let error = host
+        .manager
+        .stop(Duration::from_millis(300), false)
+        .await
+        .unwrap_err();
+    assert!(matches!(error, Error::StillStopping { .. }), "{error}");
+    assert_eq!(error.class(), Class::FlushFailed);
+    let status = host.status().await;
+    assert_eq!(
+        (status.database, status.stopping),
+        (Some(running.identity), true)
+    );
+    assert!(host.place.is_healthy().await);
+
+    kill(status.supervisor_pid);
+    host.settings.kill_after_stop_timeout = true;
+    host.save_settings();
+    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
+        proc::start_ticks(status.supervisor_pid).is_none()
+    })
+    .await;
+    let status = host.manager.ensure_supervisor().await.unwrap();
+    assert_eq!(status.database, Some(running.identity), "found again");
+    host.manager
+        .stop(Duration::from_millis(300), false)
+        .await
+        .unwrap_err();
+    host.wait_status("it was killed", |status| status.database.is_none())
+        .await;
+}
+
+#[tokio::test]
+async fn database_survives_killed_supervisor() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let running = host.start().await;
+    let supervisor = host.status().await.supervisor_pid;
+    kill(supervisor);
+    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
+        proc::start_ticks(supervisor).is_none()
+    })
+    .await;
+    assert!(
+        host.place.put("key", "value").await,
+        "writes succeed without the supervisor"
+    );
+    assert_eq!(
+        host.running().await,
+        running,
+        "the daemon knows it without the supervisor"
+    );
+    host.manager.ensure_supervisor().await.unwrap();
+    assert_eq!(host.running().await, running);
+
+    // Without the state file, the process is still identified by its executable and arguments.
+    kill(host.status().await.supervisor_pid);
+    fs::remove_file(host.settings.data_dir.join("database.json")).unwrap();
+    wait_until(NODE_TIMEOUT, "the second supervisor is gone", async || {
+        host.manager.status().await.is_err()
+    })
+    .await;
+    assert_eq!(host.running().await, running);
+    host.manager.ensure_supervisor().await.unwrap();
+    assert_eq!(host.running().await, running);
+    assert_eq!(host.status().await.restarts, 0);
+}
+
+/// A directory blocks the state file's temporary path, so writes fail as they would on a full disk.
+#[tokio::test]
+async fn supervisor_continues_when_state_file_is_unwritable() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let first = host.start().await;
+    let supervisor = host.status().await.supervisor_pid;
+    let blocker = host.settings.data_dir.join(".database.json.writing");
+    fs::create_dir(&blocker).unwrap();
+    kill(first.identity.pid);
+    let runs_again = |status: &Status| {
+        status
+            .database
+            .is_some_and(|process| process != first.identity)
+    };
+    host.wait_status("it runs again", runs_again).await;
+    host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
+    host.manager
+        .start(
+            host.installed_digest(),
+            LaunchConfig::Configured { plan: PlanId(1) },
+        )
+        .await
+        .unwrap();
+    let running = host.running().await;
+    assert_eq!(host.status().await.supervisor_pid, supervisor);
+
+    fs::remove_dir(&blocker).unwrap();
+    let state_file = host.settings.data_dir.join("database.json");
+    let pid = format!("\"pid\":{}", running.identity.pid);
+    wait_until(
+        NODE_TIMEOUT,
+        "the state file is eventually written",
+        async || fs::read_to_string(&state_file).is_ok_and(|text| text.contains(&pid)),
+    )
+    .await;
+}
+
+/// The file system has inodes only for the settings, and none for the state file, the log or the
+/// socket.
+#[tokio::test]
+async fn supervisor_starts_database_on_full_disk() {
+    let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let data_dir = host.settings.data_dir.clone();
+    host.mounted = TmpfsMount::mount(&data_dir, "nr_inodes=2");
+    if host.mounted.is_none() {
+        return;
+    }
+    host.save_settings();
+    let manager = host.manager.clone();
+    let starting = tokio::spawn(async move { manager.ensure_supervisor().await });
+    host.place.wait_healthy().await;
+    assert!(
+        host.manager.status().await.is_err(),
+        "there is no socket yet"
+    );
+    std::mem::forget(TmpfsMount::mount(&data_dir, "remount,nr_inodes=100"));
+    host.wait_status("it is reached", |status| status.database.is_some())
+        .await;
+    starting.await.unwrap().unwrap();
+
+    fs::remove_file(data_dir.join("supervisor.sock")).unwrap();
+    host.wait_status("it is reached again", |status| status.restarts == 0)
+        .await;
+}
+
+#[tokio::test]
+async fn adopted_database_is_restarted_after_crash() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let running = host.start().await;
+    let supervisor = host.status().await.supervisor_pid;
+    kill(supervisor);
+    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
+        proc::start_ticks(supervisor).is_none()
+    })
+    .await;
+    host.manager.ensure_supervisor().await.unwrap();
+    kill(running.identity.pid);
+    let status = host
+        .wait_status("it runs again", |status| {
+            status
+                .database
+                .is_some_and(|process| process != running.identity)
+        })
+        .await;
+    let exit = status.last_exit.unwrap();
+    assert_eq!(
+        (exit.life, exit.code, exit.signal),
+        (running.identity, None, None)
+    );
+}
+
+#[tokio::test]
+async fn swap_takes_effect_only_after_restart() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let old = host.start().await;
+    let release = host.build_release(&Recipe::healthy("1.1.0"), "release");
+    let digest: Digest = release.sha256.parse().unwrap();
+    let install_path = &host.settings.install_path;
+    let backups = host.root.path().to_owned();
+    let backup = backup_current_binary(Source::Process(old.identity.pid), &backups)
+        .await
+        .unwrap();
+    assert_eq!(backup.digest, old.digest);
+    let ready = prepare(&release.path, install_path, &digest).await.unwrap();
+    assert_eq!(apply_binary(&ready).await.unwrap(), Applied::Renamed);
+    assert_eq!(
+        host.running().await,
+        old,
+        "the old process runs the old file"
+    );
+    assert!(host.place.is_healthy().await);
+
+    host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
+    let wrong = host
+        .manager
+        .start(old.digest, LaunchConfig::Configured { plan: PlanId(1) })
+        .await
+        .unwrap_err();
+    assert!(matches!(wrong, Error::NotAllowed { .. }), "{wrong}");
+    host.manager
+        .start(digest, LaunchConfig::Configured { plan: PlanId(1) })
+        .await
+        .unwrap();
+    assert_eq!(host.running().await.digest, digest);
+    host.place.wait_healthy().await;
+    assert_eq!(
+        host.place.health().await.unwrap().json()["version"],
+        "1.1.0"
+    );
+
+    let back = prepare(&backup.path, install_path, &backup.digest)
+        .await
+        .unwrap();
+    apply_binary(&back).await.unwrap();
+    host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
+    host.manager
+        .start(backup.digest, LaunchConfig::Before { plan: None })
+        .await
+        .unwrap();
+    assert_eq!(host.running().await.digest, old.digest);
+}
+
+#[tokio::test]
+async fn supervisor_starts_only_allowed_binaries() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    write_allowed(&host.settings.data_dir, &[Digest::of(b"another release")]).unwrap();
+    let status = host.manager.ensure_supervisor().await.unwrap();
+    assert_eq!(status.database, None);
+    let status = host
+        .wait_status("the supervisor reports the problem", |status| {
+            status.problem.is_some()
+        })
+        .await;
+    assert!(
+        status
+            .problem
+            .unwrap()
+            .contains(&host.installed_digest().to_string())
+    );
+    assert_eq!(host.manager.find_process().await.unwrap(), None);
+    write_allowed(&host.settings.data_dir, &[host.installed_digest()]).unwrap();
+    host.wait_status("the supervisor retries automatically", |status| {
+        status.database.is_some()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn crash_loop_is_reported_and_restarts_continue() {
+    let host = TestHost::new(&Recipe::faulty("1.0.0", "crash-at-start"));
+    host.manager.ensure_supervisor().await.unwrap();
+    let status = host
+        .wait_status("the alarm", |status| status.crash_loop)
+        .await;
+    assert_eq!(status.desired, DesiredState::Up);
+    assert!(status.restarts >= 4, "{status:?}");
+    assert!(!status.last_exit.unwrap().asked);
+}
+
+#[tokio::test]
+async fn foreign_process_on_port_is_reported_and_left_running() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let foreign = host.build_release(&Recipe::healthy("0.9.0"), "foreign");
+    let elsewhere = NodeSetup::new(host.root.path(), "foreign-node");
+    let mut arguments = elsewhere.arguments();
+    arguments[1] = host.place.port.number.to_string();
+    let mut foreign_process = tokio::process::Command::new(&foreign.path)
+        .args(arguments)
+        .stdout(std::process::Stdio::null())
+        .stderr(std::process::Stdio::null())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    host.place.wait_healthy().await;
+    match host.manager.ensure_manager_running().await.unwrap_err() {
+        Error::ForeignDatabase {
+            pid, executable, ..
+        } => {
+            let found = (pid, executable);
+            assert_eq!(found, (foreign_process.id(), Some(foreign.path.clone())));
+        }
+        other => panic!("{other}"),
+    }
+    assert!(
+        host.manager.status().await.is_err(),
+        "no supervisor was started"
+    );
+    assert!(
+        foreign_process.try_wait().unwrap().is_none(),
+        "the foreign process is still running"
+    );
+}
+
+#[tokio::test]
+async fn connection_count_excludes_the_daemon() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    host.start().await;
+    let mut client = std::net::TcpStream::connect(host.place.port.address()).unwrap();
+    // Start a request, because idle connections are not counted.
+    client.write_all(b"GET / HTTP/1.1\r\n").unwrap();
+    let port = host.place.port.number;
+    assert_eq!(count_active_connections(port).await.unwrap(), 0);
+    // Hand the connection to another process.
+    let mut other = std::process::Command::new("sleep")
+        .arg("60")
+        .stdin(std::os::fd::OwnedFd::from(client))
+        .spawn()
+        .unwrap();
+    wait_until(NODE_TIMEOUT, "the one client is counted", async || {
+        count_active_connections(port).await.unwrap() == 1
+    })
+    .await;
+    other.kill().unwrap();
+    other.wait().unwrap();
+    wait_until(NODE_TIMEOUT, "no connection remains", async || {
+        count_active_connections(port).await.unwrap() == 0
+    })
+    .await;
+}

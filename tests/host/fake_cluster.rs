@@ -1,0 +1,173 @@
+//! A fake cluster for single-host tests. It implements the agent's `Link` and accepts every report
+//! and permit request.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::ids::{Generation, NodeName, PlanId};
+use aegis_updates_core::fleet::intent::{Goal, Intent, Permit};
+use aegis_updates_core::fleet::node::ReportedResult;
+use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::host_machine::AppliedState;
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_host::adapter::Peer;
+use aegis_updates_host::binary::fetch::peer_fetch::Piece;
+use aegis_updates_host::cluster_link::{ClusterLink, ProposalError};
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+
+pub struct FakeCluster {
+    applied: watch::Sender<AppliedState>,
+    changes: watch::Sender<u64>,
+    pub reports: Mutex<Vec<Observation>>,
+    pub permits: Mutex<Vec<Permit>>,
+    /// The bytes that each sending member returns for any digest, in the order that the members are
+    /// tried.
+    pub senders: Vec<(NodeName, Vec<u8>)>,
+    /// The binaries that other members still store from earlier rolls.
+    pub stored_binaries: Vec<(NodeName, Vec<u8>)>,
+}
+
+impl FakeCluster {
+    pub fn new() -> Self {
+        let initial = AppliedState {
+            generation: Generation::default(),
+            intent: None,
+            live: true,
+            open: Vec::new(),
+            answered: None,
+            sequence: 0,
+            accepted: None,
+            watched: false,
+            others_behind: false,
+            drain_over: false,
+        };
+        Self {
+            applied: watch::channel(initial).0,
+            changes: watch::channel(0).0,
+            reports: Mutex::default(),
+            permits: Mutex::default(),
+            senders: Vec::new(),
+            stored_binaries: Vec::new(),
+        }
+    }
+
+    /// Gives the host a new intent (its desired state), with no drain grace, settle or soak time.
+    pub fn set_intent(&self, goal: Goal) {
+        self.apply(|applied| {
+            applied.generation = applied.generation.next();
+            applied.intent = Some(Intent {
+                generation: applied.generation,
+                plan: PlanId(1),
+                goal,
+                deadlines: Deadlines {
+                    drain_grace: Millis(0),
+                    ready_settle: Millis(0),
+                    soak: Millis(0),
+                    health_interval: Millis(20),
+                    ..Deadlines::default()
+                },
+                granted: None,
+                hard_fork: false,
+                hooks: Vec::new(),
+                restart: false,
+                restore: None,
+                data: Default::default(),
+            });
+        });
+    }
+
+    /// Waits for the host to report the result of its intent.
+    pub async fn wait_for_result(&self) -> IntentResult {
+        let mut applied = self.applied.subscribe();
+        let answered = applied.wait_for(|applied| applied.answered.is_some()).await;
+        answered.unwrap().answered.clone().unwrap().answer
+    }
+
+    fn apply(&self, change: impl FnOnce(&mut AppliedState)) {
+        self.applied.send_modify(change);
+        self.changes.send_modify(|index| *index += 1);
+    }
+}
+
+impl ClusterLink for FakeCluster {
+    fn applied(&self) -> Option<AppliedState> {
+        Some(self.applied.borrow().clone())
+    }
+
+    fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    fn term(&self) -> u64 {
+        1
+    }
+
+    fn peers(&self) -> Vec<Peer> {
+        let peer = |(name, _): &(NodeName, Vec<u8>)| Peer {
+            name: name.to_string(),
+            address: String::new(),
+        };
+        self.stored_binaries.iter().map(peer).collect()
+    }
+
+    fn origins(&self) -> Vec<String> {
+        vec!["file://".to_owned()]
+    }
+
+    fn choose_source_peer(&self, excluded: &[NodeName]) -> Option<NodeName> {
+        let mut names = self.senders.iter().map(|(name, _)| name);
+        names.find(|name| !excluded.contains(name)).cloned()
+    }
+
+    fn fetch_piece(
+        &self,
+        of: &NodeName,
+        _: Digest,
+        offset: u64,
+    ) -> BoxFuture<'_, Result<Piece, String>> {
+        let mut shares = self.senders.iter().chain(&self.stored_binaries);
+        let found = shares.find(|(name, _)| name == of);
+        let piece = found.map(|(_, bytes)| {
+            let rest = bytes.get(offset as usize..).unwrap_or_default();
+            let some = rest.chunks(100_000).next().unwrap_or_default();
+            Piece {
+                bytes: some.to_vec().into(),
+                size: Some(bytes.len() as u64),
+            }
+        });
+        Box::pin(async { piece.ok_or_else(|| "it broke off".to_owned()) })
+    }
+
+    fn contact_age(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn send_report(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>> {
+        self.apply(|applied| {
+            applied.sequence = observation.sequence;
+            if let Report::Answered { answer, acted } = &observation.report {
+                applied.open.clear();
+                applied.answered = Some(ReportedResult {
+                    answer: answer.clone(),
+                    acted: *acted,
+                });
+            }
+        });
+        self.reports.lock().unwrap().push(observation);
+        Box::pin(async { Ok(()) })
+    }
+
+    fn request_permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>> {
+        self.permits.lock().unwrap().push(permit.clone());
+        self.apply(|applied| applied.open.push(permit));
+        Box::pin(async { Ok(()) })
+    }
+
+    fn send_sample(&self, _: Sample) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+}

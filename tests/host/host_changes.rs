@@ -1,0 +1,242 @@
+//! Tests how the built-in supervisor handles changes on the host: signals, new settings, an
+//! externally installed binary and a busy port.
+
+use std::fs;
+use std::io::IoSlice;
+use std::mem::MaybeUninit;
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream;
+use std::pin::pin;
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::host_machine::LaunchConfig;
+use aegis_updates_host::binary::{
+    Running as Source, apply_binary, backup_current_binary, prepare, require_writable,
+};
+use aegis_updates_host::marker;
+use aegis_updates_host::process::{ProcessManager, proc};
+use aegis_updates_host::session::Owner;
+use aegis_updates_host::supervisor::{DesiredState, Status, write_allowed};
+use aegis_updates_testbed::support::node::NODE_TIMEOUT;
+use aegis_updates_testbed::support::release::Recipe;
+use aegis_updates_testbed::support::wait::wait_until;
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use rustix::process::Signal;
+use tokio::time::timeout;
+
+use crate::test_host::{TestHost, TmpfsMount, kill};
+
+#[tokio::test]
+async fn signals_to_supervisor_leave_database_running() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let running = host.start().await;
+    for signal in [Signal::HUP, Signal::TERM, Signal::INT, Signal::KILL] {
+        let supervisor = host.status().await.supervisor_pid;
+        let pid = rustix::process::Pid::from_raw(supervisor as i32).unwrap();
+        rustix::process::kill_process(pid, signal).unwrap();
+        if signal != Signal::HUP {
+            wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
+                proc::start_ticks(supervisor).is_none()
+            })
+            .await;
+        }
+        assert!(host.place.put("key", "value").await, "{signal:?}");
+        assert_eq!(host.start().await, running, "{signal:?}");
+    }
+    assert_eq!(host.status().await.restarts, 0);
+}
+
+/// Foreground mode is for containers, where all processes are killed when PID 1 exits.
+#[tokio::test]
+async fn foreground_supervisor_stops_database_gracefully() {
+    let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
+    host.settings.foreground = true;
+    host.save_settings();
+    let running = host.start().await;
+    assert!(host.place.put("key", "value").await);
+    let supervisor = host.status().await.supervisor_pid;
+    let pid = rustix::process::Pid::from_raw(supervisor as i32).unwrap();
+    rustix::process::kill_process(pid, Signal::TERM).unwrap();
+    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
+        proc::start_ticks(supervisor).is_none()
+    })
+    .await;
+    assert_eq!(
+        proc::start_ticks(running.identity.pid),
+        None,
+        "stopped before"
+    );
+    host.start().await;
+    assert_eq!(host.place.read("key").await.as_deref(), Some("value"));
+}
+
+#[tokio::test]
+async fn launch_settings_apply_on_update_and_revert_on_rollback() {
+    let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let old = host.start().await;
+    let value = |pid| proc::environment(pid).unwrap().get("ADDED").cloned();
+    host.settings
+        .environment
+        .insert("ADDED".to_owned(), "yes".to_owned());
+    host.save_settings();
+    kill(old.identity.pid);
+    let runs_again = |status: &Status| {
+        status
+            .database
+            .is_some_and(|process| process != old.identity)
+    };
+    let status = host.wait_status("it runs again", runs_again).await;
+    assert_eq!(
+        value(status.database.unwrap().pid),
+        None,
+        "an unplanned restart must not apply new settings"
+    );
+
+    let release = host.build_release(&Recipe::healthy("1.1.0"), "release");
+    let digest: Digest = release.sha256.parse().unwrap();
+    let install_path = &host.settings.install_path;
+    let backups = host.root.path().to_owned();
+    let running = host.running().await;
+    let backup = backup_current_binary(Source::Process(running.identity.pid), &backups);
+    let backup = backup.await.unwrap();
+    for (path, digest, with, expected) in [
+        (
+            &release.path,
+            digest,
+            LaunchConfig::Configured { plan: PlanId(1) },
+            Some("yes"),
+        ),
+        (
+            &backup.path,
+            backup.digest,
+            LaunchConfig::Before { plan: None },
+            None,
+        ),
+        (
+            &release.path,
+            digest,
+            LaunchConfig::Before { plan: None },
+            Some("yes"),
+        ),
+        (
+            &backup.path,
+            backup.digest,
+            LaunchConfig::Configured { plan: PlanId(1) },
+            Some("yes"),
+        ),
+    ] {
+        let ready = prepare(path, install_path, &digest).await.unwrap();
+        apply_binary(&ready).await.unwrap();
+        host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
+        let process = host.manager.start(digest, with).await.unwrap();
+        assert_eq!(value(process.pid).as_deref(), expected, "{with:?}");
+    }
+}
+
+#[tokio::test]
+async fn last_good_binary_runs_after_external_install() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let before = host.start().await;
+    let backups = host.settings.backups.clone();
+    fs::create_dir(&backups).unwrap();
+    let running = Source::Process(before.identity.pid);
+    backup_current_binary(running, &backups).await.unwrap();
+    write_allowed(&host.settings.data_dir, &[before.digest]).unwrap();
+    fs::remove_file(&host.settings.install_path).unwrap();
+    let packaged = host.build_release(&Recipe::healthy("1.2.0"), "database");
+    kill(host.status().await.supervisor_pid);
+    kill(before.identity.pid);
+    host.manager.ensure_supervisor().await.unwrap();
+    host.place.wait_healthy().await;
+    assert_eq!(host.running().await.digest, before.digest);
+    let problem = host.status().await.problem.unwrap();
+    assert!(problem.contains("aegis-updates node accept"), "{problem}");
+    assert_eq!(host.installed_digest().to_string(), packaged.sha256);
+
+    let accepted = [before.digest, host.installed_digest()];
+    write_allowed(&host.settings.data_dir, &accepted).unwrap();
+    kill(host.running().await.identity.pid);
+    let is_accepted = |status: &Status| status.problem.is_none() && status.database.is_some();
+    host.wait_status("the accepted file runs", is_accepted)
+        .await;
+    assert_eq!(host.running().await.digest, host.installed_digest());
+}
+
+#[tokio::test]
+async fn stopped_database_restarts_if_daemon_does_not_return() {
+    let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
+    host.settings.back_after = Duration::from_millis(500);
+    host.save_settings();
+    host.start().await;
+    host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
+    let status = host.status().await;
+    assert_eq!(
+        (status.desired, status.database),
+        (DesiredState::Down, None)
+    );
+    host.wait_status("it is back", |status| status.database.is_some())
+        .await;
+}
+
+/// The database gets the hard limit on open files and all of its configured supplementary groups.
+#[tokio::test]
+async fn database_gets_file_limit_and_supplementary_groups() {
+    let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
+    if !rustix::process::geteuid().is_root() {
+        println!("skipped: needs root");
+        return;
+    }
+    let owner = Owner {
+        user: 0,
+        group: 0,
+        groups: vec![0, 4, 27],
+    };
+    host.settings.owner = Some(owner.clone());
+    host.save_settings();
+    let running = host.start().await;
+    let (rights, open_files) = proc::owner_and_file_limit(running.identity.pid).unwrap();
+    assert_eq!(rights, owner);
+    let hard_limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+    assert_eq!(open_files, hard_limit);
+}
+
+/// The daemon must distinguish an unwritable directory from another cluster's ownership marker.
+#[test]
+fn read_only_directory_is_not_an_ownership_conflict() {
+    let directory = tempfile::tempdir().unwrap();
+    let mounted = TmpfsMount::mount(directory.path(), "ro");
+    if mounted.is_none() {
+        return;
+    }
+    match marker::claim(&directory.path().join("database"), "c-1") {
+        Err(marker::Error::Io(error)) => assert!(error.is_not_writable(), "{error}"),
+        other => panic!("{other:?}"),
+    }
+    assert!(require_writable(directory.path()).is_err());
+}
+
+/// A port can be bound with no owning process while the kernel tears down a killed database. The
+/// test reproduces this by leaving the listener in transit on a Unix socket.
+#[tokio::test]
+async fn start_waits_for_ownerless_port() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, host.place.port.number)).unwrap();
+    let (sender, other_end) = UnixStream::pair().unwrap();
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    let sent = [listener.as_fd()];
+    assert!(control.push(SendAncillaryMessage::ScmRights(&sent)));
+    let value = [IoSlice::new(b"x")];
+    sendmsg(&sender, &value, &mut control, SendFlags::empty()).unwrap();
+    drop(listener);
+
+    let mut supervised = pin!(host.manager.ensure_supervisor());
+    let early = timeout(Duration::from_millis(200), &mut supervised).await;
+    assert!(early.is_err(), "the port is taken: {early:?}");
+    drop((sender, other_end));
+    supervised.await.unwrap();
+    host.place.wait_healthy().await;
+}

@@ -1,0 +1,208 @@
+//! Tests which signed releases a repository offers to a cluster: superseded releases, required
+//! intermediate versions, cohorts and re-signing.
+
+use aegis_updates_core::releases::manifest::Manifest;
+use aegis_updates_core::releases::repository::Repository;
+use aegis_updates_host::trust::editor::LocalRepository;
+use semver::Version;
+
+use super::threats::{NOW, RepositoryFixture, YEAR, binary, manifest};
+
+/// A host still accepts a superseded release, so that it can finish an update in progress.
+#[tokio::test]
+async fn superseded_release_is_not_offered() {
+    let fixture = RepositoryFixture::new().await;
+    for version in ["1.1.0", "1.2.0"] {
+        fixture.sign("repository", &manifest(version)).await;
+    }
+    let offered = async || {
+        fixture.stored_repository().await.metadata.offers[0]
+            .version
+            .to_string()
+    };
+    assert_eq!(offered().await, "1.2.0");
+    let editor = LocalRepository::new(fixture.path("repository"));
+    let keys = [fixture.key("repository")];
+    let supersede = async |version: &str, by: &str| {
+        let (version, by) = (version.parse().unwrap(), by.parse().unwrap());
+        editor.supersede(&version, &by, &keys, YEAR).await
+    };
+    assert!(supersede("1.2.0", "1.2.0").await.is_err());
+    assert!(supersede("1.2.0", "9.9.9").await.is_err());
+    supersede("1.2.0", "1.1.0").await.unwrap();
+    assert_eq!(offered().await, "1.1.0");
+    assert_eq!(fixture.verify_binary(&binary("1.2.0")).await, Ok(()));
+}
+
+/// A cluster that is too old for the newest release is offered the intermediate one.
+#[tokio::test]
+async fn required_intermediate_release_is_offered() {
+    let fixture = RepositoryFixture::new().await;
+    for (version, from) in [
+        ("1.1.0", None),
+        ("1.2.0", Some("1.1.0")),
+        ("1.3.0", Some("1.1.0")),
+    ] {
+        let manifest = Manifest {
+            upgrades_from: from.map(|from| from.parse().unwrap()),
+            ..manifest(version)
+        };
+        fixture.sign("repository", &manifest).await;
+    }
+    let offers = fixture.stored_repository().await.metadata.offers;
+    let offers: Vec<_> = offers
+        .iter()
+        .map(|offer| offer.version.to_string())
+        .collect();
+    assert_eq!(offers, ["1.3.0", "1.1.0"]);
+
+    // This holds even if the intermediate release is superseded.
+    let editor = LocalRepository::new(fixture.path("repository"));
+    let (old, by) = (Version::new(1, 1, 0), Version::new(1, 3, 0));
+    let keys = [fixture.key("repository")];
+    let superseded = editor.supersede(&old, &by, &keys, YEAR);
+    superseded.await.unwrap();
+    let read = fixture
+        .read_at(&fixture.pinned("repository"), NOW)
+        .await
+        .unwrap();
+    assert_eq!(read.metadata.offers.len(), 2);
+    let step = read.find(&old).unwrap();
+    assert!(read.check_can_start(step, ["1.0.0"].into_iter()).is_ok());
+    assert!(read.check_can_start(step, ["1.1.0"].into_iter()).is_err());
+}
+
+/// Clusters in the cohort get the release first. The others are still offered the previous one.
+#[tokio::test]
+async fn cohort_release_is_offered_only_to_its_cohort() {
+    let fixture = RepositoryFixture::new().await;
+    fixture.sign("repository", &manifest("1.1.0")).await;
+    let early = Manifest {
+        cohort: Some("early".to_owned()),
+        not_before: Some("2026-12-24T02:00:00Z".to_owned()),
+        ..manifest("1.2.0")
+    };
+    fixture.sign("repository", &early).await;
+    let offered = |cohorts: &[&str], repository: &Repository| {
+        let cohorts = cohorts.iter().map(|name| (*name).to_owned()).collect();
+        let of_these = Repository {
+            cohorts,
+            ..repository.clone()
+        };
+        let mut offers = of_these.offers();
+        let newest = offers.next().unwrap();
+        let advice = of_these.advice(newest);
+        let from = advice.and_then(|advice| advice.not_before_wall_ms);
+        (newest.version.to_string(), from)
+    };
+    let known = fixture.stored_repository().await;
+    assert_eq!(offered(&[], &known), ("1.1.0".to_owned(), None));
+    let from = Some(1_798_077_600_000);
+    assert_eq!(offered(&["early"], &known), ("1.2.0".to_owned(), from));
+    // Re-signing the release without a cohort offers it to every cluster.
+    fixture.sign("repository", &manifest("1.2.0")).await;
+    assert_eq!(
+        offered(&[], &fixture.stored_repository().await),
+        ("1.2.0".to_owned(), None)
+    );
+}
+
+/// An air-gapped cluster receives the metadata as copied files.
+#[tokio::test]
+async fn copied_metadata_is_verified_offline() {
+    let fixture = RepositoryFixture::new().await;
+    for version in ["1.1.0", "1.2.0"] {
+        fixture.sign("repository", &manifest(version)).await;
+    }
+    let files = LocalRepository::new(fixture.path("repository"))
+        .newest_metadata()
+        .unwrap();
+    let names: Vec<&str> = files.keys().map(String::as_str).collect();
+    let expected = [
+        "1.root.json",
+        "4.snapshot.json",
+        "4.targets.json",
+        "timestamp.json",
+    ];
+    assert_eq!(names, expected);
+    let read = fixture.read_copied(files.clone()).await.unwrap();
+    assert_eq!(read.releases.len(), 3);
+    let forged = files.into_iter().map(|(name, text)| {
+        let text = text.replace("1.2.0", "1.2.1");
+        (name, text)
+    });
+    assert!(fixture.read_copied(forged.collect()).await.is_err());
+}
+
+/// Re-adding a release to offer it to all clusters must not drop flags such as `back_up_data`.
+#[tokio::test]
+async fn re_signing_preserves_safety_flags() {
+    let fixture = RepositoryFixture::new().await;
+    let dangerous = Manifest {
+        back_up_data: true,
+        hard_fork: true,
+        upgrades_from: Some(Version::new(1, 0, 0)),
+        notes: Some("read this".to_owned()),
+        cohort: Some("early".to_owned()),
+        critical: ["upgrades_from", "back_up_data", "hard_fork"]
+            .map(str::to_owned)
+            .into(),
+        ..manifest("1.1.0")
+    };
+    fixture.sign("repository", &dangerous).await;
+    fixture.sign("repository", &manifest("1.1.0")).await;
+    let read = fixture.read_at(&fixture.pinned("repository"), NOW).await;
+    let releases = read.unwrap().releases;
+    let signed = releases[0].manifest.clone();
+    let mut critical = dangerous.critical.clone();
+    critical.sort();
+    let expected = Manifest {
+        cohort: None,
+        critical,
+        ..dangerous
+    };
+    assert_eq!(signed, expected);
+}
+
+/// If two versions shared a binary, revoking one would revoke both.
+#[tokio::test]
+async fn same_binary_cannot_have_two_versions() {
+    let fixture = RepositoryFixture::new().await;
+    let program = Some(binary("1.0.0").digest);
+    let packed = Manifest {
+        program,
+        ..manifest("1.2.0")
+    };
+    let refused = fixture.try_sign("repository", &packed).await.unwrap_err();
+    assert!(refused.contains("already signed as 1.0.0"), "{refused}");
+    // Re-signing the same version to add the omitted binary digest is allowed.
+    let packed = Manifest {
+        program,
+        ..manifest("1.0.0")
+    };
+    fixture.sign("repository", &packed).await;
+}
+
+#[tokio::test]
+async fn only_an_irreversible_release_may_skip_another() {
+    let fixture = RepositoryFixture::new().await;
+    for (version, irreversible, from) in [
+        ("1.1.0", true, None),
+        ("1.2.0", false, Some(Version::new(1, 1, 0))),
+        ("1.3.0", true, None),
+    ] {
+        fixture
+            .sign(
+                "repository",
+                &Manifest {
+                    irreversible,
+                    ..manifest(version)
+                },
+            )
+            .await;
+        assert_eq!(
+            fixture.stored_repository().await.metadata.offers[0].upgrades_from,
+            from
+        );
+    }
+}

@@ -1,0 +1,183 @@
+//! Tests signing keys for release repositories: signature thresholds, stolen keys, and recovery by
+//! rotating the root.
+
+use std::fs;
+use std::slice::from_ref;
+
+use aegis_updates_core::releases::repository::Repository;
+use aegis_updates_host::binary::FetchConfig;
+use aegis_updates_host::trust::Keyring;
+use aegis_updates_host::trust::editor::LocalRepository;
+use aegis_updates_host::trust::keys::keygen;
+
+use super::threats::{NOW, RepositoryFixture, YEAR, binary, manifest};
+
+#[tokio::test]
+async fn duplicate_key_counts_once() {
+    let fixture = RepositoryFixture::new().await;
+    let (one, other) = (fixture.path("one"), fixture.path("other"));
+    keygen(&one).unwrap();
+    keygen(&other).unwrap();
+    assert!(keygen(&one).is_err(), "a key is never replaced");
+    let key = [fixture.key("repository")];
+    let twice = LocalRepository::new(fixture.path("twice"));
+    let refused = twice.init(&[one.clone(), one.clone()], 2, &key, YEAR).await;
+    assert!(refused.unwrap_err().contains("2 distinct keys"));
+    assert!(twice.init(&[one, other], 2, &key, YEAR).await.is_ok());
+}
+
+/// The root needs both of its keys. One signature is not enough, even if it is repeated.
+#[tokio::test]
+async fn root_rotation_requires_signature_threshold() {
+    let fixture = RepositoryFixture::new().await;
+    let keys = ["one", "other", "key", "next"].map(|name| fixture.path(name));
+    keys.iter().for_each(|key| drop(keygen(key).unwrap()));
+    let (root_keys, key, next) = (&keys[..2], &keys[2..3], &keys[3..]);
+    let editor = LocalRepository::new(fixture.path("two"));
+    editor.init(root_keys, 2, key, YEAR).await.unwrap();
+    let first = fs::read_to_string(fixture.path("two/metadata/1.root.json")).unwrap();
+    editor.rotate(root_keys, next, YEAR).await.unwrap();
+    let path = fixture.path("two/metadata/2.root.json");
+    let signed: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    let signatures = signed["signatures"].as_array().unwrap().clone();
+    for (signatures, should_pass) in [
+        (vec![signatures[0].clone()], false),
+        (vec![signatures[0].clone(), signatures[0].clone()], false),
+        (signatures, true),
+    ] {
+        let mut root = signed.clone();
+        root["signatures"] = signatures.into();
+        fs::write(&path, root.to_string()).unwrap();
+        let repository = Repository {
+            url: format!("file://{}", fixture.path("two").display()),
+            root: first.clone(),
+            ..fixture.pinned("two")
+        };
+        let read = fixture.read_at(&repository, NOW).await;
+        assert_eq!(
+            read.is_ok(),
+            should_pass,
+            "{:?}",
+            read.map(|read| read.root)
+        );
+    }
+}
+
+/// An attacker keeps signing with a stolen release key, in a copy of the repository from before the
+/// rotation.
+#[tokio::test]
+async fn rotated_key_is_rejected_after_new_root() {
+    let fixture = RepositoryFixture::new().await;
+    fixture.copy("repository", "stolen");
+    fs::copy(fixture.key("repository"), fixture.key("stolen")).unwrap();
+    let (root, fresh) = (fixture.path("repository.root"), fixture.path("fresh.key"));
+    keygen(&fresh).unwrap();
+    let editor = LocalRepository::new(fixture.path("repository"));
+    let stolen = [fixture.key("stolen")];
+    let by_the_old = editor.rotate(&stolen, from_ref(&fresh), YEAR).await;
+    assert!(by_the_old.unwrap_err().contains("required, 0 given"));
+    editor
+        .rotate(&[root], from_ref(&fresh), YEAR)
+        .await
+        .unwrap();
+    fs::rename(&fresh, fixture.key("repository")).unwrap();
+    fixture.sign("repository", &manifest("1.1.0")).await;
+
+    for _ in 0..20 {
+        fixture.sign("stolen", &manifest("6.6.6")).await;
+        let renewed = LocalRepository::new(fixture.path("stolen"));
+        renewed.renew(&[fixture.key("stolen")], YEAR).await.unwrap();
+    }
+    let pinned = Repository {
+        root: fs::read_to_string(fixture.path("stolen/metadata/1.root.json")).unwrap(),
+        ..fixture.pinned("repository")
+    };
+    // A host that has not seen the new root cannot detect this.
+    let late = Keyring::new(fixture.path("late"), &FetchConfig::default());
+    fs::create_dir(fixture.path("late")).unwrap();
+    for (name, version, keyring, should_pass) in [
+        ("repository", "1.1.0", &fixture.keyring, true),
+        ("stolen", "6.6.6", &fixture.keyring, false),
+        ("stolen", "6.6.6", &late, true),
+    ] {
+        let metadata = fixture.metadata(name).await;
+        let stored = Repository {
+            metadata,
+            ..pinned.clone()
+        };
+        let admitted = keyring
+            .verify_release(&binary(version), None, Some(&stored), NOW)
+            .await;
+        assert_eq!(admitted.is_ok(), should_pass, "{name}: {admitted:?}");
+    }
+}
+
+/// Fast-forward attack: an attacker with the release key inflates the metadata versions, so that
+/// the owner's metadata appears older.
+#[tokio::test]
+async fn root_rotation_recovers_from_fast_forward_attack() {
+    let fixture = RepositoryFixture::new().await;
+    fixture.copy("repository", "stolen");
+    let thief = LocalRepository::new(fixture.path("stolen"));
+    let stolen = [fixture.key("repository")];
+    for _ in 0..20 {
+        thief.renew(&stolen, YEAR).await.unwrap();
+    }
+    fixture.copy("repository", "owned");
+    fixture.copy("stolen", "repository");
+    let inflated = fixture.stored_repository().await;
+    let old = binary("1.0.0");
+    let admitted = fixture
+        .keyring
+        .verify_release(&old, None, Some(&inflated), NOW)
+        .await;
+    assert!(admitted.is_ok(), "{admitted:?}");
+
+    // Both the hosts and the cluster now reject metadata that the owner signs with the same key.
+    fixture.copy("owned", "repository");
+    fixture.sign("repository", &manifest("1.1.0")).await;
+    let refused = fixture.read_error().await;
+    assert!(refused.starts_with("metadata_older: "), "{refused}");
+    let versions = fixture.metadata("repository").await.versions;
+    assert!(!versions.may_replace(&inflated.metadata.versions));
+
+    let (root, fresh) = (fixture.path("repository.root"), fixture.path("fresh.key"));
+    keygen(&fresh).unwrap();
+    let rotated = LocalRepository::new(fixture.path("repository"));
+    let rotated = rotated.rotate(&[root], from_ref(&fresh), YEAR).await;
+    rotated.unwrap();
+    let versions = fixture.metadata("repository").await.versions;
+    assert!(versions.timestamp < inflated.metadata.versions.timestamp);
+    assert!(versions.may_replace(&inflated.metadata.versions));
+    let pinned = Repository {
+        metadata: fixture.metadata("repository").await,
+        ..inflated
+    };
+    let new = binary("1.1.0");
+    let admitted = fixture
+        .keyring
+        .verify_release(&new, None, Some(&pinned), NOW)
+        .await;
+    assert!(admitted.is_ok(), "{admitted:?}");
+}
+
+/// The cluster state holds a different file under the name of the host's first root. No trusted
+/// root signed it, so the host keeps its own.
+#[tokio::test]
+async fn unverified_root_is_not_stored() {
+    let fixture = RepositoryFixture::new().await;
+    assert_eq!(fixture.verify_binary(&binary("1.0.0")).await, Ok(()));
+    let own = fs::read(fixture.path("host/root.json")).unwrap();
+    fixture.create_repository("other").await;
+    let mut stored = fixture.stored_repository().await;
+    let hostile = fixture.pinned("other").root;
+    let files = &mut stored.metadata.files;
+    files.insert("1.root.json".to_owned(), hostile);
+    let old = binary("1.0.0");
+    let admitted = fixture
+        .keyring
+        .verify_release(&old, None, Some(&stored), NOW)
+        .await;
+    assert!(admitted.is_ok(), "{admitted:?}");
+    assert_eq!(fs::read(fixture.path("host/root.json")).unwrap(), own);
+}

@@ -1,0 +1,106 @@
+//! Runs the agent's driver with the real executor and a real database, to test that it replaces a
+//! dead supervisor without an instruction from the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_core::fleet::observation::{Notice, Report};
+use aegis_updates_core::host_machine::{Host as Machine, Ledger};
+use aegis_updates_host::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
+use aegis_updates_host::binary::FetchConfig;
+use aegis_updates_host::boot_clock::BootClock;
+use aegis_updates_host::driver::Driver;
+use aegis_updates_host::executor::{Executor, HostPaths};
+use aegis_updates_host::ledger_file::LedgerFile;
+use aegis_updates_host::lock::ExecutorLock;
+use aegis_updates_host::readiness::{ReadinessSwitch, State};
+use aegis_updates_host::trust::Keyring;
+use aegis_updates_testbed::support::node::NODE_TIMEOUT;
+use aegis_updates_testbed::support::release::Recipe;
+use aegis_updates_testbed::support::wait::{wait_for, wait_until};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::fake_cluster::FakeCluster;
+use crate::test_host::{TestHost, kill};
+
+fn driver(host: &TestHost, cluster: &Arc<FakeCluster>) -> Driver {
+    let root = host.root.path();
+    let settings = aegis::Settings {
+        address: host.place.port.address(),
+        node_id: host.place.id.clone(),
+        timeout: Duration::from_secs(1),
+        authority: None,
+        tls_name: None,
+        rejoin_evidence: RejoinEvidence::Itself,
+        advertised: Default::default(),
+    };
+    let paths = HostPaths {
+        install: host.settings.install(),
+        artifacts: root.to_owned(),
+        backups: root.to_owned(),
+        data: None,
+        port: host.place.port.number,
+        fetch_config: FetchConfig::default(),
+        keyring: Keyring::new(root.join("trust"), &FetchConfig::default()),
+    };
+    let effects = Executor::new(
+        LedgerFile::new(root, &host.settings.data_dir),
+        Arc::new(Adapter::Aegis(Aegis::new(settings, None).unwrap())),
+        host.manager.clone(),
+        cluster.clone(),
+        paths,
+        ExecutorLock::try_acquire(&root.join("executor.lock")).unwrap(),
+    );
+    Driver {
+        host: Machine::new(Ledger::new("n1".parse().unwrap())),
+        effects: Arc::new(effects),
+        link: cluster.clone(),
+        switch: ReadinessSwitch::new(State::Ready, "as before"),
+        boot: BootClock::read().unwrap(),
+    }
+}
+
+#[tokio::test]
+async fn supervisor_dies() {
+    let host = TestHost::new(&Recipe::healthy("1.0.0"));
+    let running = host.start().await;
+    let before = host.status().await.supervisor_pid;
+    let cluster = Arc::new(FakeCluster::new());
+    let (_stop, stopped) = watch::channel(false);
+    let driving = tokio::spawn(driver(&host, &cluster).run(stopped));
+
+    kill(before);
+    let killed = Instant::now();
+    host.wait_status("a new supervisor runs", |status| {
+        status.supervisor_pid != before
+    })
+    .await;
+    println!("made after {:?}", killed.elapsed());
+    assert_eq!(
+        host.running().await,
+        running,
+        "the database was not touched"
+    );
+    let notice = wait_for(NODE_TIMEOUT, "the agent reports the recovery", async || {
+        let reports = cluster.reports.lock().unwrap();
+        reports
+            .iter()
+            .find_map(|observation| match &observation.report {
+                Report::Noticed(Notice::ActedIsolated { detail }) => Some(detail.clone()),
+                _ => None,
+            })
+    });
+    let notice = notice.await;
+    assert!(notice.contains("supervisor"), "{notice}");
+
+    kill(running.identity.pid);
+    wait_until(NODE_TIMEOUT, "the database is back", async || {
+        host.status()
+            .await
+            .database
+            .is_some_and(|process| process != running.identity)
+    })
+    .await;
+    driving.abort();
+}

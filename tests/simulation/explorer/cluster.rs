@@ -1,0 +1,263 @@
+//! The explorer's Raft log and leader. An entry is committed and checked as soon as it is appended.
+//! Delay is modelled by messages in flight, pending decisions and lagging members.
+
+use std::fmt::Write as _;
+use std::rc::Rc;
+
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::decision::decide::{Decision, decide};
+use aegis_updates_core::decision::permit;
+use aegis_updates_core::fleet::view::{ClusterView, Host, Liveness, Sample, Voter};
+use aegis_updates_core::host_machine::Input;
+use aegis_updates_core::state_machine::apply::{Outcome, apply, apply_first_of_term};
+use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, OpenTerm};
+use aegis_updates_core::state_machine::invariants::check;
+use aegis_updates_core::state_machine::persistence;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::submission::{Position, Submission};
+use aegis_updates_testbed::rules::max_unavailable;
+use aegis_updates_testbed::simulation::invariants::{final_status, journal_rules};
+use aegis_updates_testbed::simulation::oracle::{Step, Times};
+
+use super::model::{CommittedState, HOSTS, Message, Model, PLAN, member, name};
+
+impl Model {
+    pub fn position(&self) -> Position {
+        Position {
+            index: self.newest.index + 1,
+            term: self.term,
+            leader: member(self.leader),
+        }
+    }
+
+    /// Makes `state` the newest committed state, and applies it on every member that is not
+    /// lagging.
+    pub fn push(&mut self, state: State) {
+        let state_digest = state_digest(&state);
+        let index = self.newest.index + 1;
+        self.newest = Rc::new(CommittedState {
+            state,
+            index,
+            digest: state_digest,
+        });
+        for seat in self.hosts.iter_mut().filter(|seat| seat.lags.is_none()) {
+            seat.applied = Rc::clone(&self.newest);
+        }
+    }
+
+    /// Commits an entry and checks the invariants. Returns false if it was permanently rejected.
+    pub fn append(&mut self, actor: Principal, command: Command) -> bool {
+        let mut state = self.newest.state.clone();
+        let submission = Submission {
+            elapsed_ms: self.now_ms - self.appended_ms,
+            run_ms: None,
+            wall_ms: self.now_ms,
+            actor,
+            reason: Some("a reason".to_owned()),
+            request: None,
+            command,
+        };
+        let appended_ms = std::mem::replace(&mut self.appended_ms, self.now_ms);
+        let position = self.position();
+        let Outcome { result, facts } = apply(&mut state, position, &submission);
+        let step = Step {
+            now_ms: self.now_ms,
+            appended_ms,
+            actor: &submission.actor,
+            command: &submission.command,
+            before: Some(&self.newest.state),
+            after: &state,
+            result: &result,
+            facts: &facts,
+            times: &Times::default(),
+        };
+        let ended = final_status::check_state(&step)
+            .err()
+            .map(|detail| ("I10", detail));
+        let broken = journal_rules::check(&step).or(ended);
+        let broken = broken.map(|(which, detail)| format!("{which}: {detail}"));
+        let inconsistent = check(&state).first().map(|first| format!("check: {first}"));
+        let inconsistent = inconsistent.filter(|_| !self.setup.new_leaders_free_slots);
+        self.violation = self.violation.take().or(broken).or(inconsistent);
+        let not_rejected = matches!(result, Ok(_) | Err(Refusal::TermNotOpen));
+        self.push(state);
+        not_rejected
+    }
+
+    pub fn append_decided(&mut self, command: Option<Command>) {
+        let leader = Principal::Member {
+            member: member(self.leader),
+        };
+        if let Some(command) = command {
+            self.append(leader, command);
+        }
+    }
+
+    pub fn append_as_operator(&mut self, command: Command) {
+        let operator = Principal::Token {
+            id: "operator".to_owned(),
+            role: Role::Operator,
+        };
+        self.append(operator, command);
+    }
+
+    pub fn open_term(&mut self) {
+        let mut state = self.newest.state.clone();
+        apply_first_of_term(&mut state, self.position());
+        self.push(state);
+        self.append_decided(Some(Command::OpenTerm(OpenTerm { idle_ms: Some(0) })));
+    }
+
+    pub fn deliver(&mut self, from: usize, message: Message) {
+        let actor = Principal::Member {
+            member: member(from),
+        };
+        match message {
+            Message::Report(report) => {
+                let sequence = report.sequence;
+                if !self.append(actor, Command::Observe(report)) {
+                    self.send_input(from, Input::ReportRefused { sequence });
+                }
+            }
+            Message::Permit(permit) => {
+                let state = &self.hosts[self.leader].applied.state;
+                let node = name(from);
+                match permit::check_permit(state, &self.view(), &node, &permit) {
+                    Ok(()) => {
+                        let entry = Command::AcceptPermit(AcceptPermit {
+                            node,
+                            permit: permit.clone(),
+                        });
+                        if !self.append(actor, entry) {
+                            let reason = "the log refused it".to_owned();
+                            self.send_input(from, Input::PermitRefused { permit, reason });
+                        }
+                    }
+                    Err(refusal) => {
+                        let reason = format!("{refusal:?}");
+                        self.send_input(from, Input::PermitRefused { permit, reason });
+                    }
+                }
+            }
+        }
+    }
+
+    pub fn decision(&self) -> Decision {
+        decide(&self.hosts[self.leader].applied.state, &self.view())
+    }
+
+    /// Builds the leader's view from fresh health samples. Evidence becomes stale only if the
+    /// decision is delayed afterwards.
+    fn view(&self) -> ClusterView {
+        let head = &self.hosts[self.leader].applied.state.head;
+        let host = |seat: usize| {
+            let database = self.database(seat);
+            let ledger = &self.hosts[seat].machine.ledger;
+            let sample = Sample {
+                healthy: database.healthy,
+                version: database.version,
+                digest: database.digest,
+                ready: self.hosts[seat].ready,
+                drained: database.drained,
+                safe_to_stop: Ok(()),
+                disk_free_bytes: u64::MAX,
+                generation: ledger.newest,
+                step: ledger.step(),
+                remarks: Default::default(),
+            };
+            let age = Millis(0);
+            let heard = Liveness::Recent {
+                age,
+                sample: sample.into(),
+            };
+            let host = Host {
+                liveness: heard,
+                ..Host::default()
+            };
+            (name(seat), host)
+        };
+        let voter = |seat| (member(seat), Voter { caught_up: true });
+        ClusterView {
+            me: Some(member(self.leader)),
+            is_leader: head.term.number == self.term && head.term.opened,
+            term: self.term,
+            quorum_ack_age: Some(Millis(0)),
+            membership_changing: false,
+            voters: (0..HOSTS).map(voter).collect(),
+            hosts: (0..HOSTS).map(host).collect(),
+        }
+    }
+
+    /// Checks the invariants that must hold in every state.
+    pub fn check_invariants(&self) -> Result<(), String> {
+        if let Some(wrong) = &self.violation {
+            return Err(wrong.clone());
+        }
+        let down = (0..HOSTS).filter(|seat| self.hosts[*seat].down_by_plan);
+        let down: Vec<_> = down.map(name).collect();
+        max_unavailable::check_down_count(&down, 1).map_err(|why| format!("I2: {why}"))?;
+        if self.normal_moves().is_empty() && !self.is_settled() {
+            return Err("I11: nothing can happen, and nothing rests".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Returns the name of the plan's status.
+    pub fn plan_status(&self) -> String {
+        let plan = self.newest.state.plans.get(&PLAN);
+        plan.map_or_else(String::new, |plan| plan.status.name().to_owned())
+    }
+
+    /// Hashes everything that can affect later behaviour. History is left out, so that equivalent
+    /// states reached by different paths are merged.
+    pub fn fingerprint(&mut self) -> Digest {
+        let mut text = self.newest.digest.clone();
+        for seat in &mut self.hosts {
+            let known = seat
+                .cached_fingerprint
+                .take_if(|known| known.0 != seat.machine);
+            drop(known);
+            let cached = seat.cached_fingerprint.get_or_insert_with(|| {
+                let print = Digest::of(format!("{:?}", seat.machine).as_bytes());
+                Rc::new((seat.machine.clone(), print))
+            });
+            let files = [
+                Some(cached.1),
+                Some(seat.installed),
+                seat.prepared,
+                seat.staged,
+                seat.backup,
+                seat.running,
+            ];
+            let flags = [seat.ready, seat.drained, seat.down_by_plan];
+            text.push_str(&seat.applied.digest);
+            // Writing to a string does not fail.
+            let _ = write!(
+                text,
+                "{files:?}{flags:?}{}{:?}{:?}",
+                seat.run, seat.lags, seat.in_flight
+            );
+        }
+        let _ = write!(
+            text,
+            "{:?}{:?}{:?}",
+            self.messages, self.decided, self.delayed
+        );
+        let _ = write!(text, "{} {} ", self.now_ms, self.appended_ms);
+        let _ = write!(
+            text,
+            "{} {} {} {}",
+            self.term, self.leader, self.in_flight, self.fault_count
+        );
+        Digest::of(text.as_bytes())
+    }
+}
+
+fn state_digest(state: &State) -> String {
+    let mut state = state.clone();
+    state.head.journal = Default::default();
+    persistence::digest_of_effects(&state).map_or_else(|error| error, |digest| digest.to_string())
+}

@@ -1,0 +1,187 @@
+//! Tests that the checks for approvals (I16), repository metadata and revocations (I17) and the
+//! write fence (I19) catch fabricated violations.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{PlanId, SnapshotId};
+use aegis_updates_core::releases::quarantine::{Cause, Quarantine};
+use aegis_updates_core::releases::repository::{Metadata, Repository, Versions};
+use aegis_updates_core::scopes::Scope;
+use aegis_updates_core::snapshots;
+use aegis_updates_core::snapshots::Snapshot;
+use aegis_updates_core::state_machine::commands::{Command, ExecutePlan, PausePlan, ReplaceAdmin};
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_testbed::simulation::invariants::command_history::{
+    CommandHistory, TokenHistory,
+};
+use aegis_updates_testbed::simulation::invariants::{approvals, monotonicity, write_fence};
+use aegis_updates_testbed::simulation::world::keys;
+
+use super::{name, run_check, world};
+
+/// Returns a history with five approvers. Olga is the plan's author and issued Fred's token. Ann,
+/// Bob and Eve are independent of her.
+fn history_with_approvers() -> CommandHistory {
+    let mut history = CommandHistory::default();
+    for who in ["ann", "bob", "eve", "olga", "fred"] {
+        let holder = TokenHistory {
+            issued_by: if who == "fred" { "olga" } else { "admin" }.to_owned(),
+            key: Some(keys::public(who)),
+            until_wall_ms: u64::MAX,
+            ..TokenHistory::default()
+        };
+        history.tokens.insert(who.to_owned(), holder);
+    }
+    history.authors.insert(PlanId(1), "olga".to_owned());
+    history
+}
+
+#[test]
+fn i16_catches_invalid_approvals() {
+    let state = world().oracle.state;
+    let plan = state.plan(PlanId(1)).unwrap();
+    let mut history = history_with_approvers();
+    history.approvals_needed = 1;
+    let can_start = |history: &CommandHistory, given: &[(u64, &str)]| {
+        let given = given.iter().map(|(of, by)| (plan.id, *of, by.to_string()));
+        let history = CommandHistory {
+            approvals: given.collect(),
+            ..history.clone()
+        };
+        approvals::check_approved(&history, plan, 0).is_ok()
+    };
+    assert!(can_start(&history, &[(1, "fred")]));
+    assert!(!can_start(&history, &[(1, "olga"), (0, "ann")]));
+    history.tokens.get_mut("fred").unwrap().is_ousted = true;
+    assert!(!can_start(&history, &[(1, "fred")]));
+    let scope = Scope {
+        name: name(9),
+        nodes: [name(2)].into(),
+        approvers: ["ann", "bob", "olga"].map(str::to_owned).into(),
+        rollback: None,
+    };
+    history.scopes.insert(name(9), scope);
+    assert!(can_start(&history, &[(1, "ann"), (1, "bob")]));
+    assert!(!can_start(&history, &[(1, "ann"), (1, "eve")]));
+    let may = |who: &str| approvals::check_approver(&history, plan, &who.to_owned()).is_ok();
+    assert_eq!(["ann", "eve", "olga"].map(may), [true, false, false]);
+}
+
+#[test]
+fn i16_catches_admin_replacement_without_majority() {
+    let (state, history) = (world().oracle.state, history_with_approvers());
+    let text = keys::replacement(&state, "olga", "nina");
+    let by = |signers: &[&str]| {
+        let signatures = signers.iter().map(|who| keys::signature(who, &text));
+        let replace = Command::ReplaceAdmin(ReplaceAdmin {
+            old: "olga".to_owned(),
+            new: "nina".to_owned(),
+            signatures: signatures.collect(),
+            at_epoch: None,
+        });
+        run_check(
+            |step| approvals::check(step, &history),
+            &replace,
+            &state,
+            &state,
+            &[],
+        )
+    };
+    assert_eq!(by(&["ann", "eve"]), Ok(()));
+    assert!(by(&["ann", "olga", "fred"]).is_err());
+}
+
+#[test]
+fn i17_catches_older_metadata_and_lost_revocation() {
+    let mut before = world().oracle.state;
+    let sha256 = Digest::of(b"bad");
+    before.quarantine.insert(Quarantine {
+        sha256,
+        version: "6.6.6".to_owned(),
+        cause: Cause::Revoked,
+        reason: "it loses writes".to_owned(),
+        since_wall_ms: 0,
+    });
+    let metadata = Metadata {
+        versions: Versions {
+            targets: 2,
+            ..Versions::default()
+        },
+        ..Metadata::default()
+    };
+    before.repositories.insert(Repository {
+        url: String::new(),
+        product: String::new(),
+        root: String::new(),
+        metadata,
+        window: None,
+        cohorts: BTreeSet::new(),
+    });
+    assert_eq!(monotonicity::check_no_regression(&before, &before), Ok(()));
+    let mut after = before.clone();
+    let known = after.repositories.get_mut(&()).unwrap();
+    known.metadata.versions.targets = 1;
+    assert!(monotonicity::check_no_regression(&before, &after).is_err());
+    let mut after = before.clone();
+    after.quarantine.remove(&sha256);
+    assert!(monotonicity::check_no_regression(&before, &after).is_err());
+}
+
+#[test]
+fn i19_catches_fenced_write_and_overdue_fence() {
+    let mut state = world().oracle.state;
+    state.head.applied = 9;
+    let fenced = |state: &mut State, index| {
+        let until_run_ms = state.run_ms() + 10_000;
+        state.snapshots.insert(Snapshot {
+            id: SnapshotId(1),
+            epoch: 1,
+            proposer: String::new(),
+            identity_epoch: 0,
+            expected: None,
+            proposed_wall_ms: 0,
+            ended_wall_ms: None,
+            found: Default::default(),
+            signatures: Default::default(),
+            status: snapshots::Status::Fenced {
+                index,
+                until_run_ms,
+            },
+            backups: Default::default(),
+        });
+    };
+    let plan = PlanId(1);
+    let write = Command::ExecutePlan(ExecutePlan {
+        plan,
+        revision: None,
+        basis: None,
+    });
+    let stop = Command::PausePlan(PausePlan { plan });
+    fenced(&mut state, 9);
+    assert_eq!(
+        run_check(write_fence::check, &write, &state, &state, &[]),
+        Ok(()),
+        "the fence was raised by this entry"
+    );
+    fenced(&mut state, 8);
+    assert!(run_check(write_fence::check, &write, &state, &state, &[]).is_err());
+    assert_eq!(
+        run_check(write_fence::check, &stop, &state, &state, &[]),
+        Ok(())
+    );
+    let mut history = CommandHistory::default();
+    history.aborted.insert(SnapshotId(1));
+    assert!(
+        run_check(
+            |step| write_fence::check_stays_aborted(step, &history),
+            &stop,
+            &state,
+            &state,
+            &[]
+        )
+        .is_err()
+    );
+    state.head.clock.run_ms += 60_000;
+    assert!(run_check(write_fence::check, &stop, &state, &state, &[]).is_err());
+}

@@ -1,0 +1,222 @@
+//! Tests that the checks catch violations of operator controls: holds, maintenance windows, canary
+//! nodes, overrides, previews, cache invalidations and authorization.
+
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, PlanId};
+use aegis_updates_core::plans::gates::Gate;
+use aegis_updates_core::plans::plan::Plan;
+use aegis_updates_core::plans::progress::Status;
+use aegis_updates_core::plans::strategy::Order;
+use aegis_updates_core::state_machine::commands::{
+    ChangeSettings, Command, ExecutePlan, HoldRolls, InvalidateCache, OverrideGate, Tick,
+};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_testbed::simulation::invariants::command_history::{
+    CommandHistory, TokenHistory,
+};
+use aegis_updates_testbed::simulation::invariants::{
+    authorization, cache_freshness, canary_nodes, holds, overrides, previews, windows,
+};
+use aegis_updates_testbed::simulation::oracle::Step;
+
+use super::{evidence, grant, name, run_check, world};
+
+const PLAN: PlanId = PlanId(1);
+type Rule = fn(&Step<'_>, &CommandHistory) -> Result<(), String>;
+
+/// Returns a state whose plan is staged on every node, a grant for n2, and an empty command
+/// history.
+fn granted() -> (State, Command, CommandHistory) {
+    let world = world();
+    let grant = grant(&world, 2, evidence([true; 3], 0));
+    (world.oracle.state, grant, CommandHistory::default())
+}
+
+fn plan(state: &mut State) -> &mut Plan {
+    state.plans.get_mut(&PLAN).unwrap()
+}
+
+fn passes(rule: Rule, command: &Command, state: &State, history: &CommandHistory) -> bool {
+    run_check(|step| rule(step, history), command, state, state, &[]).is_ok()
+}
+
+#[test]
+fn catches_grant_during_hold_and_lost_hold() {
+    let (state, grant, mut history) = granted();
+    for (left_ms, is_over) in [(0, true), (1, false)] {
+        let until_ms = state.head.clock.wall_ms + left_ms;
+        history.holds.insert("hanna".to_owned(), until_ms);
+        assert_eq!(passes(holds::check, &grant, &state, &history), is_over);
+        let matches_history = passes(holds::check_matches_history, &grant, &state, &history);
+        assert_eq!(matches_history, is_over);
+    }
+}
+
+#[test]
+fn catches_grant_outside_or_late_in_window() {
+    let (mut state, grant, mut history) = granted();
+    plan(&mut state).strategy.window = "daily 00:01-00:02".parse().ok();
+    let mut at = |history: &CommandHistory, seconds: [u64; 4]| {
+        seconds.map(|second| {
+            state.head.clock.wall_ms = second * 1_000;
+            passes(windows::check, &grant, &state, history)
+        })
+    };
+    // Each of the three nodes is estimated to take 7.1 seconds.
+    assert_eq!(at(&history, [59, 60, 98, 99]), [false, true, true, false]);
+    history.granted.insert(PLAN);
+    assert_eq!(
+        at(&history, [99, 112, 113, 120]),
+        [true, true, false, false]
+    );
+    history.overridden.insert((PLAN, Gate::Snapshot));
+    assert_eq!(at(&history, [0, 59, 113, 120]), [false; 4]);
+    history.overridden.insert((PLAN, Gate::Window));
+    assert_eq!(at(&history, [0, 59, 113, 120]), [true; 4]);
+}
+
+#[test]
+fn catches_grant_past_canary_without_resume() {
+    let (mut state, grant, mut history) = granted();
+    plan(&mut state).strategy.canary = 1;
+    assert!(passes(canary_nodes::check, &grant, &state, &history));
+    for status in [Status::Updating { step: None }, Status::Updated] {
+        let first = plan(&mut state).nodes.get_mut(&name(3)).unwrap();
+        (first.status, first.permitted) = (status, true);
+        assert!(!passes(canary_nodes::check, &grant, &state, &history));
+    }
+    history.canaries_confirmed.insert(PLAN);
+    assert!(passes(canary_nodes::check, &grant, &state, &history));
+}
+
+#[test]
+fn catches_wrong_override_and_zone_order() {
+    let (mut state, grant, mut history) = granted();
+    let command = |gate| {
+        Command::OverrideGate(OverrideGate {
+            plan: PLAN,
+            gate,
+            withdrawn: false,
+        })
+    };
+    let rule = overrides::check_matches_history;
+    assert!(!passes(rule, &command(Gate::Slot), &state, &history));
+    history.overridden.insert((PLAN, Gate::Window));
+    plan(&mut state).overridden.insert(Gate::Window);
+    assert!(passes(rule, &command(Gate::Window), &state, &history));
+    plan(&mut state).overridden.insert(Gate::Outsiders);
+    assert!(!passes(rule, &command(Gate::Window), &state, &history));
+    plan(&mut state).strategy.order = Order::Zone;
+    state.nodes.get_mut(&name(2)).unwrap().zone = Some("last".to_owned());
+    assert!(!passes(
+        overrides::check_zone_order,
+        &grant,
+        &state,
+        &history
+    ));
+    history.overridden.insert((PLAN, Gate::PreviousWave));
+    assert!(passes(
+        overrides::check_zone_order,
+        &grant,
+        &state,
+        &history
+    ));
+}
+
+#[test]
+fn catches_execution_with_outdated_preview() {
+    let (mut state, _, mut history) = granted();
+    let basis = Digest::of(b"as it was");
+    let seen = previews::capture_basis(&state, PLAN);
+    history.previews.insert(basis, seen);
+    let execute = Command::ExecutePlan(ExecutePlan {
+        plan: PLAN,
+        revision: None,
+        basis: Some(basis),
+    });
+    let (id, revision) = (PLAN, 1);
+    let results = [
+        Ok(Reply::Plan { id, revision }),
+        Err(Refusal::PreviewOutdated),
+    ];
+    let are_right = |state: &State| {
+        results.each_ref().map(|result| {
+            let check = |step: &Step<'_>| previews::check(&Step { result, ..*step }, &history);
+            run_check(check, &execute, state, state, &[]).is_ok()
+        })
+    };
+    assert_eq!(are_right(&state), [true, false]);
+    state.nodes.get_mut(&name(2)).unwrap().database.digest = Some(Digest::of(b"other"));
+    assert_eq!(are_right(&state), [false, true]);
+}
+
+#[test]
+fn i20_catches_stale_value_and_skipped_barrier() {
+    let mut history = CommandHistory::default();
+    let (keys, epoch) = (vec!["row".to_owned()], 5);
+    let command = InvalidateCache { keys, epoch };
+    history.invalidations.insert(10, command);
+    let served = |applied, key, epoch| {
+        cache_freshness::check_served_value(&history, applied, key, epoch).is_ok()
+    };
+    assert!(!served(10, "row", 4));
+    assert!(served(10, "row", 5) && served(9, "row", 4) && served(10, "other", 4));
+    let may_stop = |requested_at, waited_ms, applied| {
+        cache_freshness::check_barrier(&history, requested_at, waited_ms, &[(name(3), applied)])
+            .is_ok()
+    };
+    assert!(!may_stop(10, 10_000, 9));
+    assert!(may_stop(10, 0, 10) && may_stop(9, 0, 9) && may_stop(10, 10_001, 9));
+}
+
+#[test]
+fn i23_catches_unauthorized_command_and_leaked_secret() {
+    let (state, _, mut history) = granted();
+    let holder = TokenHistory {
+        is_ousted: true,
+        ..TokenHistory::default()
+    };
+    history.tokens.insert("olga".to_owned(), holder);
+    let passes = |actor: &Principal, command: &Command, result, after: &State| {
+        let result = &result;
+        let check = |step: &Step<'_>| {
+            authorization::check(
+                &Step {
+                    actor,
+                    result,
+                    ..*step
+                },
+                &history,
+            )
+        };
+        run_check(check, command, &state, after, &[]).is_ok()
+    };
+    let token = |id: &str| Principal::Token {
+        id: id.to_owned(),
+        role: Role::Admin,
+    };
+    let member = |number| Principal::Member {
+        member: MemberId(number),
+    };
+    let may_accept = |actor, command: &Command| passes(&actor, command, Ok(Reply::Done), &state);
+    let (tick, hold) = (Tick::after(0).into(), HoldRolls { ttl_ms: 1 }.into());
+    assert!(may_accept(member(1), &tick) && may_accept(token("nina"), &hold));
+    assert!(!may_accept(member(2), &tick) && !may_accept(token("nina"), &tick));
+    assert!(!may_accept(token("olga"), &hold));
+    let mut changed = state.clone();
+    let refused = |after: &State| passes(&member(2), &tick, Err(Refusal::NotTheLeader), after);
+    changed.head.clock.run_ms += 1;
+    assert!(refused(&changed));
+    plan(&mut changed).revision += 1;
+    assert!(!refused(&changed));
+    let settings = Command::ChangeSettings(ChangeSettings {
+        release_source: Some(authorization::SECRET.to_owned()),
+        ..ChangeSettings::default()
+    });
+    let leaks = |after: &State| !passes(&token("nina"), &settings, Ok(Reply::Done), after);
+    assert!(!leaks(&changed));
+    plan(&mut changed).detail = Some(authorization::SECRET.to_owned());
+    assert!(leaks(&changed));
+}

@@ -1,0 +1,274 @@
+//! Tests that an operator can always recover by following the product's suggestions.
+//!
+//! From the final state of each seed, a model operator runs the commands that `explain` prints
+//! until every node is healthy and runs the same version. The operator has no other guidance, and
+//! never powers on a permanently lost host.
+
+use aegis_updates_cli::Cli;
+use aegis_updates_core::decision::attention::explain;
+use aegis_updates_core::decision::wait_reasons::{Help, Wait, WaitKind};
+use aegis_updates_core::plans::plan::{Direction, Status};
+use aegis_updates_core::plans::spec::Spec;
+use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::state_machine::commands::{
+    Change, ClearDrift, Command, ExecutePlan, LiftQuarantine, OpenMembership, RestoreBackups,
+    ResumePlan, RollBackPlan, SkipNode,
+};
+use aegis_updates_testbed::simulation::invariants::convergence;
+use aegis_updates_testbed::simulation::number;
+use aegis_updates_testbed::simulation::world::World;
+use clap::Parser as _;
+
+use crate::simulate;
+
+/// More commands than any recovery should need.
+const COMMANDS_MAX: usize = 8;
+/// Seeds that always run. In the first, a rollback must be accepted although its plan allowed two
+/// nodes to be down and the cluster has shrunk since. In the next, a release that failed on a node
+/// must not be suggested again after an operator requested the rollback. In the last, undoing a
+/// rollback must not reinstall a release without a copy of the data that it changes.
+const REGRESSION_SEEDS: [u64; 5] = [30_816, 40_097, 40_171, 6_000_065, 7_200_058];
+/// How long to wait for a known problem to be reported or to clear. A database that crashed twice
+/// counts as healthy again after a minute.
+const REPORT_TIMEOUT_MS: u64 = 70_000;
+
+/// Runs suggested commands until nothing needs an operator. Returns the number of commands, or why
+/// recovery failed.
+fn follow_suggestions(world: &mut World) -> Result<usize, String> {
+    // The operator works alone, so plans must not need approvals.
+    world.set_required_approvals(0);
+    let mut typed = Vec::new();
+    let mut deadline_ms = world.now + REPORT_TIMEOUT_MS;
+    loop {
+        let waits = explain_on_leader(world)?;
+        let needs_operator = waits
+            .iter()
+            .filter(|wait| wait.kind == WaitKind::NeedsPerson);
+        let needs_operator: Vec<&Wait> = needs_operator.collect();
+        if needs_operator.is_empty() {
+            // A flapping database is only reported during its unhealthy phases.
+            if remaining_problem(world).is_some() && world.now < deadline_ms {
+                world.run_until(500, |_| false);
+                continue;
+            }
+            return match remaining_problem(world) {
+                Some(remaining_problem) => Err(format!(
+                    "{remaining_problem}, and nothing is said of it; {typed:?}"
+                )),
+                None => Ok(typed.len() / 2),
+            };
+        }
+        // Prefer an untried command, so that one that was just rejected is not repeated.
+        let commands = needs_operator.iter().filter_map(|wait| {
+            let command = choose_command(world, wait)?;
+            Some(format!("{command} [{}]", wait.detail))
+        });
+        let commands: Vec<String> = commands.collect();
+        let new = commands.iter().find(|command| !typed.contains(*command));
+        let Some(suggestion) = new.or(commands.first()).cloned() else {
+            return Err(format!(
+                "nothing helps here: {needs_operator:?}; typed {typed:?}"
+            ));
+        };
+        let command = suggestion.split(" [").next().unwrap_or_default().to_owned();
+        typed.push(suggestion);
+        if typed.len() > 2 * COMMANDS_MAX {
+            return Err(format!("it goes round: {typed:#?}"));
+        }
+        run_command(world, &command)?;
+        world.run_until(60_000, |_| false);
+        typed.push(convergence::waits(world));
+        world.settle();
+        deadline_ms = world.now + REPORT_TIMEOUT_MS;
+        if let Some(violation) = world.oracle.violation() {
+            return Err(format!("{violation:?} after {typed:#?}"));
+        }
+    }
+}
+
+/// Waits for a leader and returns what `explain` reports on it.
+fn explain_on_leader(world: &mut World) -> Result<Vec<Wait>, String> {
+    let leads = |world: &World| {
+        let leader = world.log.leader.filter(|leader| world.is_awake(*leader));
+        leader.is_some_and(|leader| world.view(leader).is_leader)
+    };
+    if !world.run_until(60_000, leads) {
+        return Err("nobody leads".to_owned());
+    }
+    let leader = world.log.leader.ok_or("nobody leads")?;
+    Ok(explain(&world.member(leader).state, &world.view(leader)))
+}
+
+/// Returns the first suggested command that applies and need not run on a particular host. The
+/// operator knows which hosts are permanently lost.
+fn choose_command(world: &World, wait: &Wait) -> Option<String> {
+    let is_lost = |node: &str| {
+        let mut members = world.members.iter();
+        let member = members.find(|member| member.name.as_str() == node);
+        member.is_some_and(|member| member.off_until_ms == Some(u64::MAX))
+    };
+    let lost = ["is permanently lost"];
+    let applies = |help: &&Help| {
+        if lost.iter().any(|text| help.when.ends_with(text)) {
+            help.command.split(' ').next_back().is_some_and(is_lost)
+        } else {
+            !help.when.starts_with("on ")
+        }
+    };
+    let mut help = wait.help.iter();
+    help.find(applies).map(|help| help.command.clone())
+}
+
+/// Describes the first remaining problem: a node that does not serve, a node that holds a slot (a
+/// unit of the disruption budget), or mixed versions.
+fn remaining_problem(world: &World) -> Option<String> {
+    let state = &world.oracle.state;
+    let mut versions = std::collections::BTreeSet::new();
+    for member in world.members.iter().filter(|member| !member.removed) {
+        let name = &member.name;
+        let node = state.nodes.get(name)?;
+        if !member.host.serves(world.now) {
+            return Some(format!("{name} does not serve"));
+        }
+        if node.slot.is_some() {
+            return Some(format!("{name} holds a slot"));
+        }
+        versions.extend(member.host.process.as_ref().map(|process| process.digest));
+    }
+    (versions.len() > 1).then(|| "two versions run".to_owned())
+}
+
+/// Checks that the real CLI parses the command line, then submits the equivalent command.
+fn run_command(world: &mut World, command: &str) -> Result<(), String> {
+    let words: Vec<&str> = command.split(' ').collect();
+    Cli::try_parse_from(&words).map_err(|error| format!("`{command}`: {error}"))?;
+    let plan = |text: &str| text.parse().map_err(|_| format!("{text} is no plan"));
+    let node = |text: &str| text.parse().map_err(|_| format!("{text} is no node"));
+    let live = world.oracle.state.live_plan().map(|plan| plan.id);
+    let command = match words[1..] {
+        ["rollback", id, "--restore"] => RestoreBackups { plan: plan(id)? }.into(),
+        ["rollback", id] => Command::RollBackPlan(RollBackPlan {
+            plan: plan(id)?,
+            nodes: None,
+            data: Default::default(),
+        }),
+        ["plan", "resume", id, ref way @ ..] => Command::ResumePlan(ResumePlan {
+            plan: plan(id)?,
+            direction: (way == ["--forward"]).then_some(Direction::Forward),
+        }),
+        ["node", "skip", name] => Command::SkipNode(SkipNode {
+            plan: live.ok_or("there is no live plan")?,
+            node: node(name)?,
+        }),
+        ["node", "accept", name] => Command::ClearDrift(ClearDrift { node: node(name)? }),
+        ["cluster", "remove", name] => Command::OpenMembership(OpenMembership {
+            change: Change::Remove {
+                node: node(name)?,
+                reachable: false,
+            },
+        }),
+        ["release", "unquarantine", version, "--reason", _] => {
+            let mut quarantined = world.oracle.state.quarantine.values();
+            let found = quarantined.find(|quarantined| quarantined.version == version);
+            let found = found.ok_or_else(|| format!("{version} is not in quarantine"))?;
+            let sha256 = found.sha256;
+            Command::LiftQuarantine(LiftQuarantine { sha256 })
+        }
+        ["roll", version, ref more @ ..] => {
+            return roll(world, version, more);
+        }
+        _ => return Err(format!("`{command}` is not known here")),
+    };
+    world.submit("the way out", command);
+    Ok(())
+}
+
+/// Creates and executes a plan for `version`, with the release details of an earlier plan.
+fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> {
+    let mut plans = world.oracle.state.plans.values().rev();
+    let found = plans.find_map(|plan| {
+        let release = plan.release.as_ref()?;
+        (release.version.to_string() == version).then(|| release.clone())
+    });
+    let release = found.ok_or_else(|| format!("{version} is not known"))?;
+    let strategy = Strategy {
+        max_unavailable: 1,
+        allow_downgrade: flags.contains(&"--allow-downgrade"),
+        allow_drift: flags.contains(&"--allow-drift"),
+        ..world.config.strategy.clone()
+    };
+    let spec = Spec {
+        release: Some(release),
+        drain_ms: None,
+        nodes: None,
+        strategy,
+        data: Default::default(),
+    };
+    let plans = world.oracle.state.plans.len();
+    world.submit("the way out", Command::CreatePlan(spec));
+    let is_created = |world: &World| world.oracle.state.plans.len() > plans;
+    if !world.run_until(5_000, is_created) {
+        return Err(format!("no plan for {version} was made"));
+    }
+    let created = world.oracle.state.plans.values().next_back();
+    let (plan, status) = created
+        .map(|plan| (plan.id, plan.status.clone()))
+        .ok_or("no plan")?;
+    if status == Status::Pending {
+        let execute = ExecutePlan {
+            plan,
+            revision: None,
+            basis: None,
+        };
+        world.submit("the way out", Command::ExecutePlan(execute));
+    }
+    Ok(())
+}
+
+#[test]
+fn suggested_commands_recover_from_every_final_state() {
+    let (from, count) = (number("FROM", 1), number("SEEDS", 60));
+    let mut failed = Vec::new();
+    let mut steps = std::collections::BTreeMap::<usize, u64>::new();
+    for seed in (from..from + count).chain(REGRESSION_SEEDS) {
+        let mut world = simulate(seed, false);
+        // Past the point of no return, recovery needs a fixed release, which this test lacks.
+        let is_past_no_return = |world: &World| {
+            world
+                .oracle
+                .state
+                .plans
+                .values()
+                .any(|plan| plan.past_no_return)
+        };
+        if world.oracle.has_violation() || is_past_no_return(&world) {
+            continue;
+        }
+        match follow_suggestions(&mut world) {
+            Ok(typed) => *steps.entry(typed).or_default() += 1,
+            // Resuming an irreversible plan can cross that point too.
+            Err(why) if why == "VERSION is not known" && is_past_no_return(&world) => {}
+            Err(why) => failed.push((seed, why)),
+        }
+    }
+    println!(
+        "way out: commands typed: endings {steps:?}, failed {}",
+        failed.len()
+    );
+    let shown: Vec<String> = failed
+        .iter()
+        .take(number("FAILURES", 3) as usize)
+        .map(|(seed, why)| {
+            let mut world = simulate(*seed, true);
+            // Repeat the recovery with tracing on, for the failure report.
+            let _ = follow_suggestions(&mut world);
+            format!("{}\nseed {seed}: {why}", world.trace.tail().join("\n"))
+        })
+        .collect();
+    let seeds: Vec<u64> = failed.iter().map(|(seed, _)| *seed).collect();
+    assert!(
+        failed.is_empty(),
+        "{}\nfailed: {seeds:?}",
+        shown.join("\n\n")
+    );
+}

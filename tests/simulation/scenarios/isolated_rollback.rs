@@ -1,0 +1,73 @@
+//! I10: a node that was updated later reports a different binary.
+
+use aegis_updates_core::fleet::observation::{Database, Notice, Observation, Report};
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_testbed::simulation::config::fixed_config;
+
+use super::{PLAN_TIMEOUT_MS, apply_as, diagnostics, form_cluster};
+
+/// Runs a plan until one node is updated. That node then reports that its host rolled it back while
+/// it had no quorum. Returns the resulting state and the node's status.
+fn roll_back_in_isolation(on_node_failure: OnNodeFailure) -> (State, progress::Status) {
+    let mut setting = fixed_config(3);
+    setting.strategy.on_node_failure = on_node_failure;
+    let mut world = form_cluster(1, setting);
+    let updated = |state: &State| {
+        let mut nodes = state.live_plan()?.nodes.iter();
+        let done = nodes.find(|(_, node)| node.status == progress::Status::Updated)?;
+        Some((done.0.clone(), done.1.rollback_target.clone()?))
+    };
+    world.run_until(PLAN_TIMEOUT_MS, |world| {
+        updated(&world.oracle.state).is_some()
+    });
+    let Some((name, back)) = updated(&world.oracle.state) else {
+        panic!("no node was updated\n{}", diagnostics(&world));
+    };
+    let mut state = world.oracle.state.clone();
+    let plan = state.live_plan().expect("a plan is active").id;
+    let node = state.nodes[&name].clone();
+    let restored = Observation {
+        node: name.clone(),
+        generation: node.generation,
+        sequence: node.sequence + 1,
+        database: Database {
+            digest: Some(back.digest),
+            installed: Some(back.digest),
+            version: Some(back.version),
+            healthy: true,
+            drained: false,
+        },
+        report: Report::Noticed(Notice::ActedIsolated {
+            detail: "without quorum this host restored the rollback target".to_owned(),
+        }),
+    };
+    let seen = apply_as(&mut state, node.member, Command::Observe(restored));
+    assert_eq!(seen, Ok(()));
+    let status = state.plans[&plan].nodes[&name].status.clone();
+    (state, status)
+}
+
+/// If the plan ignored the report, it would end `Completed` with that node on its old binary.
+#[test]
+fn isolated_rollback_clears_updated_status() {
+    let (state, status) = roll_back_in_isolation(OnNodeFailure::RollbackAll);
+    let plan = state.plans.values().next().expect("it is there");
+    assert_eq!(
+        plan.status,
+        Status::RolledBack,
+        "no other node had a permit"
+    );
+    assert_eq!(
+        status,
+        progress::Status::RolledBack,
+        "the node already runs its old binary"
+    );
+    let (state, status) = roll_back_in_isolation(OnNodeFailure::Pause);
+    let plan = state.live_plan().expect("it waits for an operator");
+    assert!(matches!(plan.status, Status::Paused { .. }));
+    assert!(matches!(status, progress::Status::Failed { .. }));
+}

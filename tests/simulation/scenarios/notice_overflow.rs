@@ -1,0 +1,34 @@
+//! A `rollback_notice` (the delay between a quorum loss and the rollback) that is too long to add
+//! to the current time.
+
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::state_machine::commands::{Command, RecordQuorumLoss};
+use aegis_updates_testbed::simulation::config::fixed_config;
+
+use super::{PLAN_TIMEOUT_MS, apply_as_leader, diagnostics, form_cluster};
+
+/// The end of the notice period must saturate. With overflow checks, an overflow would crash every
+/// member that applies the quorum loss, and again at each restart. Without them, the period would
+/// appear to be over.
+#[test]
+fn huge_rollback_notice_saturates() {
+    let mut setting = fixed_config(3);
+    setting.strategy.rollback_notice = Millis(u64::MAX);
+    let mut world = form_cluster(1, setting);
+    let is_in_progress = |status: Option<&Status>| status == Some(&Status::InProgress);
+    let live = world.run_until(PLAN_TIMEOUT_MS, |world| {
+        is_in_progress(super::first_plan_status(world))
+    });
+    assert!(live, "{}", diagnostics(&world));
+    let mut state = world.oracle.state.clone();
+    let (plan, lost) = match state.live_plan() {
+        Some(plan) => (plan.id, plan.nodes.keys().take(2).cloned().collect()),
+        None => panic!("no plan is active\n{}", diagnostics(&world)),
+    };
+    let lose = Command::RecordQuorumLoss(RecordQuorumLoss { plan, lost });
+    assert_eq!(apply_as_leader(&mut state, lose), Ok(()));
+    let plan = &state.plans[&plan];
+    assert_eq!(plan.status, Status::InProgress);
+    assert_eq!(plan.notice_until_run_ms, Some(u64::MAX));
+}

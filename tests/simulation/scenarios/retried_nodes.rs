@@ -1,0 +1,235 @@
+//! A rollback starts while a node that an operator retried is still waiting for its second attempt,
+//! or after that attempt.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::intent::{Evidence, Goal};
+use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
+use aegis_updates_core::plans::plan::{RollbackCause, Scope, Status};
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_core::state_machine::commands::{
+    Command, Grant, Purpose, RetryNode, RollBackPlan, Tick,
+};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_testbed::simulation::config::fixed_config;
+
+use super::{apply_as, apply_as_leader, diagnostics, form_cluster, run_until_step, three_nodes};
+
+/// A failed node on the new binary is waiting for its retry when another node fails, and only that
+/// other node is rolled back. The plan must not end `RolledBack`, because the first node still runs
+/// the new release.
+#[test]
+fn retried_node_left_on_new_binary_is_reported() {
+    let mut world = three_nodes(1);
+    run_until_step(&mut world, Step::Soaking);
+    let done = world.run_until(super::PLAN_TIMEOUT_MS, |world| {
+        let plan = world.oracle.state.live_plan();
+        let slots = world
+            .oracle
+            .state
+            .nodes
+            .values()
+            .any(|node| node.slot.is_some());
+        let updated = |plan: &aegis_updates_core::plans::plan::Plan| {
+            let nodes = plan.nodes.values();
+            nodes
+                .filter(|node| node.status == progress::Status::Updated)
+                .count()
+        };
+        !slots && plan.is_some_and(|plan| updated(plan) == 2)
+    });
+    assert!(done, "{}", diagnostics(&world));
+    let mut state = world.oracle.state.clone();
+    let plan = state
+        .live_plan()
+        .map(|plan| plan.id)
+        .expect("a plan is active");
+    let live = state.plans.get_mut(&plan).expect("it is there");
+    let updated: Vec<_> = live
+        .nodes
+        .iter()
+        .filter(|(_, node)| node.status == progress::Status::Updated)
+        .map(|(name, _)| name.clone())
+        .collect();
+    let [waits, rolled_back] = updated.as_slice() else {
+        panic!("{updated:?}");
+    };
+    live.nodes.get_mut(waits).expect("a node").status = progress::Status::Staged;
+    live.nodes.get_mut(rolled_back).expect("a node").status = progress::Status::RolledBack;
+    live.status = Status::RollingBack;
+    live.rollback = Some(RollbackCause {
+        scope: Scope::Nodes(BTreeSet::from([rolled_back.clone()])),
+        class: Class::HealthGateFailed,
+        since_run_ms: 0,
+    });
+    let tick = Command::Tick(Tick { previous_ms: 0 });
+    assert_eq!(apply_as_leader(&mut state, tick), Ok(()));
+    let ended = &state.plans[&plan];
+    assert_eq!(ended.status, Status::Failed);
+    let detail = ended.detail.clone().unwrap_or_default();
+    assert!(
+        detail.ends_with(&format!("still on the new release: {waits}")),
+        "{detail}"
+    );
+}
+
+/// Applies `report` from the node's host for its newest generation, with the plan's binary running
+/// and healthy.
+fn apply_report(state: &mut State, name: &NodeName, report: Report) -> Result<(), Refusal> {
+    let node = &state.nodes[name];
+    let target = state.live_plan().and_then(|plan| plan.target_of(name));
+    let target = target.expect("the plan has a target");
+    let mut database = node.database.clone();
+    database.digest = Some(target.digest);
+    database.installed = Some(target.digest);
+    database.version = Some(target.version);
+    (database.healthy, database.drained) = (true, false);
+    let observation = Observation {
+        node: name.clone(),
+        generation: node.generation,
+        sequence: node.sequence + 1,
+        database,
+        report,
+    };
+    apply_as(state, node.member, Command::Observe(observation))
+}
+
+/// The node fails its soak and is retried, so its second preflight finds the plan's own binary
+/// running and healthy. That binary must not replace the original rollback target.
+#[test]
+fn retry_keeps_the_original_rollback_target() {
+    let mut setting = fixed_config(3);
+    setting.strategy.on_node_failure = OnNodeFailure::Pause;
+    let mut world = form_cluster(1, setting);
+    run_until_step(&mut world, Step::Soaking);
+    let mut state = world.oracle.state.clone();
+    let plan = state.live_plan().expect("a plan is active").clone();
+    let soaks = progress::Status::Updating {
+        step: Some(Step::Soaking),
+    };
+    let soaking = plan.nodes.iter().find(|(_, node)| node.status == soaks);
+    let (node, before) = soaking.expect("a node soaks");
+    let old = before
+        .rollback_target
+        .clone()
+        .expect("the node has a rollback target");
+    let new = plan.target_of(node).expect("the plan has a target");
+    assert_ne!(old, new);
+
+    let failed = IntentResult::Failed {
+        step: Step::Soaking,
+        class: Class::HealthGateFailed,
+        detail: "it fell ill for a while".to_owned(),
+    };
+    let answer = |answer| Report::Answered {
+        answer,
+        acted: true,
+    };
+    assert_eq!(apply_report(&mut state, node, answer(failed)), Ok(()));
+    let retry = Command::RetryNode(RetryNode {
+        plan: plan.id,
+        node: node.clone(),
+    });
+    assert_eq!(apply_as_leader(&mut state, retry), Ok(()));
+    let preflight = Report::Preflight {
+        rollback_target: new.clone(),
+    };
+    assert_eq!(apply_report(&mut state, node, preflight), Ok(()));
+    assert_eq!(
+        apply_report(&mut state, node, answer(IntentResult::AlreadyThere)),
+        Ok(())
+    );
+    let updated = &state.plans[&plan.id].nodes[node];
+    assert_eq!(updated.status, progress::Status::Updated);
+    assert_eq!(updated.rollback_target, Some(old.clone()));
+
+    let back = Command::RollBackPlan(RollBackPlan {
+        plan: plan.id,
+        nodes: None,
+        data: Default::default(),
+    });
+    assert_eq!(apply_as_leader(&mut state, back), Ok(()));
+    let grant = Command::Grant(Grant {
+        plan: plan.id,
+        revision: state.plans[&plan.id].revision,
+        node: node.clone(),
+        after: state.nodes[node].generation,
+        purpose: Purpose::Rollback { marked: true },
+        evidence: vec![Evidence {
+            node: node.clone(),
+            healthy: false,
+            age_ms: 0,
+        }],
+        others: None,
+    });
+    state.head.term.handoff_failed = true;
+    assert_eq!(apply_as_leader(&mut state, grant), Ok(()));
+    let goal = state.nodes[node].intent.clone().map(|intent| intent.goal);
+    let wanted = Goal::Rollback {
+        target: old,
+        marked: true,
+        keeps_writes: false,
+    };
+    assert_eq!(goal, Some(wanted));
+}
+
+/// The new binary does not start, an operator retries the node, and then the plan is rolled back.
+/// With its database down, the node must not count as untouched, or it would keep its slot until
+/// `rollback_deadline`.
+#[test]
+fn rollback_includes_retried_node_that_is_down() {
+    let mut setting = fixed_config(3);
+    setting.strategy.on_node_failure = OnNodeFailure::Pause;
+    let mut world = form_cluster(1, setting);
+    run_until_step(&mut world, Step::Verifying);
+    let mut state = world.oracle.state.clone();
+    let plan = state.live_plan().expect("a plan is active").clone();
+    let verifies = progress::Status::Updating {
+        step: Some(Step::Verifying),
+    };
+    let mut nodes = plan.nodes.iter();
+    let found = nodes.find(|(_, node)| node.status == verifies);
+    let name = found.expect("a node verifies").0;
+    let node = state.nodes[name].clone();
+    let mut database = node.database.clone();
+    database.installed = plan.target_of(name).map(|target| target.digest);
+    (database.digest, database.version, database.healthy) = (None, None, false);
+    let answer = IntentResult::Failed {
+        step: Step::Verifying,
+        class: Class::HealthGateFailed,
+        detail: "the database is not running".to_owned(),
+    };
+    let failed = Observation {
+        node: name.clone(),
+        generation: node.generation,
+        sequence: node.sequence + 1,
+        database,
+        report: Report::Answered {
+            answer,
+            acted: true,
+        },
+    };
+    let failed = apply_as(&mut state, node.member, Command::Observe(failed));
+    assert_eq!(failed, Ok(()));
+    let (plan, node) = (plan.id, name.clone());
+    let retry = Command::RetryNode(RetryNode { plan, node });
+    assert_eq!(apply_as_leader(&mut state, retry), Ok(()));
+    assert!(state.nodes[name].slot.is_some());
+    let back = Command::RollBackPlan(RollBackPlan {
+        plan,
+        nodes: None,
+        data: Default::default(),
+    });
+    assert_eq!(apply_as_leader(&mut state, back), Ok(()));
+    let status = &state.plans[&plan].nodes[name].status;
+    assert!(
+        matches!(status, progress::Status::Failed { .. }),
+        "{}: the node would never be rolled back",
+        status.name()
+    );
+}

@@ -1,0 +1,130 @@
+//! Nodes that a plan has skipped or failed must get no further permits, and must not obstruct a
+//! rollback.
+
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::intent::{Permit, PermitKind};
+use aegis_updates_core::plans::plan::{Plan, Status};
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, FailNode, SkipNode};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_testbed::simulation::config::fixed_config;
+use aegis_updates_testbed::simulation::world::World;
+
+use super::{PLAN_TIMEOUT_MS, apply_as, apply_as_leader, diagnostics, form_cluster};
+
+/// Runs a plan that pauses on failure until a node has a grant but no permit. Returns the state,
+/// the plan, the node and a command that accepts its drain permit.
+fn granted() -> (State, Plan, NodeName, Command) {
+    let mut setting = fixed_config(3);
+    setting.strategy.on_node_failure = OnNodeFailure::Pause;
+    let mut world = form_cluster(1, setting);
+    let found = |world: &World| {
+        let plan = world.oracle.state.live_plan()?;
+        let waits = progress::Status::Updating { step: None };
+        let mut nodes = plan.nodes.iter();
+        let found = nodes.find(|(_, node)| node.status == waits && !node.permitted);
+        found.map(|(name, _)| (plan.clone(), name.clone()))
+    };
+    world.run_until(PLAN_TIMEOUT_MS, |world| found(world).is_some());
+    let Some((plan, node)) = found(&world) else {
+        panic!("no node got a grant\n{}", diagnostics(&world));
+    };
+    let state = world.oracle.state.clone();
+    let permit = Permit {
+        generation: state.nodes[&node].generation,
+        kind: PermitKind::Drain,
+        attempt: 1_000,
+    };
+    let permit = Command::AcceptPermit(AcceptPermit {
+        node: node.clone(),
+        permit,
+    });
+    (state, plan, node, permit)
+}
+
+fn assert_permit_rejected(state: &State, node: &NodeName, permit: Command) {
+    let mut state = state.clone();
+    let member = state.nodes[node].member;
+    let result = apply_as(&mut state, member, permit);
+    let wrong = matches!(&result, Err(Refusal::WrongNodeStatus { .. }));
+    assert!(wrong, "{result:?}");
+}
+
+/// The host may request its drain permit before it learns that an operator skipped the node.
+#[test]
+fn skipped_node_gets_no_permit() {
+    let (mut state, plan, node, permit) = granted();
+    let member = state.nodes[&node].member;
+    assert_eq!(apply_as(&mut state.clone(), member, permit.clone()), Ok(()));
+    let skip = Command::SkipNode(SkipNode {
+        plan: plan.id,
+        node: node.clone(),
+    });
+    assert_eq!(apply_as_leader(&mut state, skip), Ok(()));
+    assert_permit_rejected(&state, &node, permit);
+}
+
+/// The leader fails the node, which pauses the plan, and an operator resumes the plan.
+#[test]
+fn failed_node_gets_no_permit() {
+    let (mut state, plan, node, permit) = granted();
+    let fail = Command::FailNode(FailNode {
+        plan: plan.id,
+        node: node.clone(),
+        after: state.nodes[&node].generation,
+        class: Class::DrainFailed,
+        detail: "no answer".to_owned(),
+        seen_run_ms: None,
+    });
+    assert_eq!(apply_as_leader(&mut state, fail), Ok(()));
+    // Reproduce the state right after a resume, before the failed node pauses the plan again.
+    state.plans.get_mut(&plan.id).expect("it is there").status = plan.status;
+    assert_permit_rejected(&state, &node, permit);
+}
+
+/// A node can be skipped before its preflight, retried while another node is being updated, and
+/// then failed because its host is unreachable. It has no rollback target, so trying to roll it
+/// back would raise an `internal` alarm.
+#[test]
+fn node_without_rollback_target_counts_as_rolled_back() {
+    let mut world = form_cluster(1, fixed_config(3));
+    let found = |state: &State| {
+        let plan = state.live_plan()?;
+        let permitted = plan.nodes.values().any(|node| node.permitted);
+        let mut nodes = plan.nodes.iter();
+        let waits = nodes.find(|(_, node)| node.status == progress::Status::Staged)?;
+        permitted.then(|| waits.0.clone())
+    };
+    world.run_until(PLAN_TIMEOUT_MS, |world| {
+        found(&world.oracle.state).is_some()
+    });
+    let Some(node) = found(&world.oracle.state) else {
+        panic!(
+            "no node is staged while another has a permit\n{}",
+            diagnostics(&world)
+        );
+    };
+    let mut state = world.oracle.state.clone();
+    let plan = state.live_plan().expect("a plan is active").id;
+    // Reproduce the state before the host's first report.
+    let known = state.plans.get_mut(&plan).expect("the plan exists");
+    let known = known.nodes.get_mut(&node).expect("it is there");
+    (known.status, known.rollback_target) = (progress::Status::Pending, None);
+    let host = state.nodes.get_mut(&node).expect("it is there");
+    host.database.healthy = false;
+    let fail = Command::FailNode(FailNode {
+        plan,
+        node: node.clone(),
+        after: state.nodes[&node].generation,
+        class: Class::StagingFailed,
+        detail: "no answer".to_owned(),
+        seen_run_ms: None,
+    });
+    assert_eq!(apply_as_leader(&mut state, fail), Ok(()));
+    let plan = state.live_plan().expect("other nodes are rolling back");
+    assert_eq!(plan.status, Status::RollingBack);
+    assert_eq!(plan.nodes[&node].status, progress::Status::RolledBack);
+}

@@ -1,0 +1,55 @@
+//! `cargo xtask demo --check FILE`: checks the invariants on a saved trace, without running any
+//! daemons.
+
+use std::path::Path;
+
+use aegis_updates_cli::Exit;
+
+use super::rules;
+use crate::console::print_line;
+use crate::trace::Trace;
+
+/// Prints the violations of each invariant. Succeeds only if the trace is readable and has none.
+pub fn run(path: &Path) -> Exit {
+    let trace = match Trace::read(path) {
+        Ok(trace) => trace,
+        Err(error) => {
+            print_line(&format!("failed to read the trace: {error}"));
+            return Exit::Internal;
+        }
+    };
+    let mut violation_count = 0;
+    for (name, found) in rules::check_all(&trace) {
+        print_line(&format!("{name}: {} violations", found.len()));
+        for violation in &found {
+            print_line(&format!("  {violation}"));
+        }
+        violation_count += found.len();
+    }
+    if violation_count == 0 {
+        Exit::Reached
+    } else {
+        Exit::Internal
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::fixtures;
+
+    #[test]
+    fn succeeds_only_for_readable_trace_without_violations() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("tape");
+        let mut trace = fixtures::valid_trace();
+        trace.write(&path).unwrap();
+        assert_eq!(run(&path), Exit::Reached);
+        trace
+            .events
+            .push(fixtures::final_state(8_000, "InProgress"));
+        trace.write(&path).unwrap();
+        assert_eq!(run(&path), Exit::Internal);
+        assert_eq!(run(&dir.path().join("none")), Exit::Internal);
+    }
+}

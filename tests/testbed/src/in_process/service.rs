@@ -1,0 +1,412 @@
+//! An in-memory `Service` for API tests. It runs the real `apply` on a single state, without a Raft
+//! log, clock or network.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use aegis_updates_api::member::{
+    Consistency, HostView, Identity, Order, Preview, RaftStatus, StateRead,
+};
+use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::access::secret::Secret;
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::decision::wait_reasons::Wait;
+use aegis_updates_core::journal::record::Record;
+use aegis_updates_core::plans::progress::Status;
+use aegis_updates_core::plans::spec::Spec;
+use aegis_updates_core::releases::manifest::Manifest;
+use aegis_updates_core::releases::platform;
+use aegis_updates_core::releases::repository::Repository;
+use aegis_updates_core::state_machine::apply::apply;
+use aegis_updates_core::state_machine::commands::{
+    Command, CreateToken, FormCluster, OpenTerm, Settings,
+};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_core::state_machine::submission::{Position, RequestKey, Submission};
+use aegis_updates_host::binary::fetch::upload::Upload;
+use aegis_updates_host::trust;
+use aegis_updates_host::trust::{SignedRelease, VerifiedRepository};
+use aegis_updates_server::control::service::{
+    JournalCursor, MembershipAction, MetadataSource, Readiness, Service, Unavailable, WriteError,
+    WriteRequest,
+};
+use aegis_updates_server::control::watcher::Watcher;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, ready};
+use tokio::sync::watch;
+
+pub struct InMemoryService {
+    inner: Mutex<Inner>,
+    applied: watch::Sender<u64>,
+}
+
+struct Inner {
+    state: State,
+    journal: Vec<Record>,
+    unavailable: Option<Unavailable>,
+    /// The value that `unavailable` takes after the next write.
+    unavailable_after_write: Option<Unavailable>,
+    own_wall_ms: u64,
+}
+
+const ME: MemberId = MemberId(1);
+const FORMED_WALL_MS: u64 = 1_795_000_000_000;
+/// The lifetime of the tokens that `InMemoryService::formed` creates.
+pub const TTL_MS: u64 = 1_000_000;
+
+impl InMemoryService {
+    /// Creates a cluster with one node and one token per role. `secret_of` returns the secrets.
+    pub fn formed() -> Arc<Self> {
+        let service = Arc::new(Self {
+            inner: Mutex::new(Inner {
+                state: State::default(),
+                journal: Vec::new(),
+                unavailable: None,
+                unavailable_after_write: None,
+                own_wall_ms: FORMED_WALL_MS,
+            }),
+            applied: watch::Sender::new(0),
+        });
+        let member = Principal::Member { member: ME };
+        service.must_apply(&member, Command::OpenTerm(OpenTerm { idle_ms: None }));
+        service.must_apply(&member, Command::FormCluster(founder()));
+        for role in Role::ALL {
+            let command = Command::CreateToken(CreateToken {
+                id: format!("{role}-1"),
+                hash: Secret::from(secret_of(role).as_str()).hash(),
+                grants: Permission::Role(role),
+                ttl_ms: TTL_MS,
+                key: None,
+            });
+            service.must_apply(&member, command);
+        }
+        service
+    }
+
+    /// Makes writes and linearizable reads fail for this reason.
+    pub fn set_unavailable(&self, reason: Unavailable) {
+        self.locked().unavailable = Some(reason);
+    }
+
+    /// Advances the host's wall clock without appending an entry.
+    pub fn advance_clock(&self, ms: u64) {
+        self.locked().own_wall_ms += ms;
+    }
+
+    /// Like `set_unavailable`, but takes effect after the next write.
+    pub fn set_unavailable_after_write(&self, reason: Unavailable) {
+        self.locked().unavailable_after_write = Some(reason);
+    }
+
+    /// Sets the status of every node in every plan.
+    pub fn set_node_statuses(&self, status: &Status) {
+        let mut inner = self.locked();
+        let plans = inner.state.plans.values_mut();
+        for node in plans.flat_map(|plan| plan.nodes.values_mut()) {
+            node.status = status.clone();
+        }
+    }
+
+    /// Returns the number of journal records, which a rejected request must not change.
+    pub fn journal_length(&self) -> usize {
+        self.locked().journal.len()
+    }
+
+    fn must_apply(&self, actor: &Principal, command: Command) {
+        let outcome = self.commit(actor.clone(), None, None, command);
+        assert!(outcome.is_ok(), "{outcome:?}");
+    }
+
+    fn commit(
+        &self,
+        actor: Principal,
+        reason: Option<String>,
+        request: Option<RequestKey>,
+        command: Command,
+    ) -> Result<Reply, WriteError> {
+        let mut inner = self.locked();
+        if let Some(unavailable) = inner.unavailable {
+            return Err(unavailable.into());
+        }
+        let position = Position {
+            index: inner.state.head.applied + 1,
+            term: 1,
+            leader: ME,
+        };
+        let submission = Submission {
+            elapsed_ms: 1,
+            run_ms: None,
+            wall_ms: FORMED_WALL_MS,
+            actor,
+            reason,
+            request,
+            command,
+        };
+        let outcome = apply(&mut inner.state, position, &submission);
+        inner.journal.extend(outcome.facts);
+        inner.unavailable = inner.unavailable_after_write.take();
+        self.applied.send_replace(position.index);
+        outcome.result.map_err(WriteError::Refused)
+    }
+
+    fn locked(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub fn secret_of(role: Role) -> String {
+    format!("aut_{role}")
+}
+
+fn founder() -> FormCluster {
+    FormCluster {
+        cluster: "c-1".into(),
+        node: "node-1".parse().expect("a name"),
+        member: ME,
+        address: "http://127.0.0.1:9090".into(),
+        api: "http://127.0.0.1:7460".into(),
+        peer: "127.0.0.1:7461".into(),
+        zone: None,
+        key: None,
+        watched: false,
+        settings: Settings {
+            url_allow: vec!["https://ok.example/".into(), "upload://".into()],
+            ..Settings::default()
+        },
+        token: None,
+        version: None,
+    }
+}
+
+impl Service for InMemoryService {
+    fn submit(&self, call: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        ready(self.commit(call.actor, call.reason, call.request, call.command)).boxed()
+    }
+
+    fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<StateRead, Unavailable>> {
+        let inner = self.locked();
+        let reading = match (consistency, inner.unavailable) {
+            (Consistency::Linearizable, Some(unavailable)) => Err(unavailable),
+            (_, unavailable) => Ok(StateRead {
+                state: Arc::new(inner.state.clone()),
+                stale_ms: unavailable.map(|_| 1_500),
+            }),
+        };
+        ready(reading).boxed()
+    }
+
+    fn database_log(&self, _: MemberId, _: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        ready(Ok(vec!["listening".to_owned()])).boxed()
+    }
+
+    fn local_host_view(&self) -> HostView {
+        HostView::default()
+    }
+
+    fn explain(&self) -> BoxFuture<'_, Result<Vec<Wait>, Unavailable>> {
+        let outcome = self.locked().unavailable.map_or(Ok(Vec::new()), Err);
+        ready(outcome).boxed()
+    }
+
+    fn preview(&self, _: Spec) -> BoxFuture<'_, Result<Preview, Unavailable>> {
+        let preview = Preview {
+            waves: Vec::new(),
+            handoff_to: None,
+            min_available: 0,
+            takes_ms: 0,
+            cautions: Vec::new(),
+            blocked: Vec::new(),
+            refused: None,
+            basis: None,
+        };
+        ready(Ok(preview)).boxed()
+    }
+
+    fn published_digest(&self, url: String) -> BoxFuture<'_, Result<Digest, String>> {
+        let published = if url.contains("unsigned") {
+            Err(format!("no digest of {url}"))
+        } else {
+            Ok(Digest::of(url.as_bytes()))
+        };
+        ready(published).boxed()
+    }
+
+    fn binary_digest_in_archive(
+        &self,
+        _: String,
+        archive: Digest,
+    ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
+        ready(Ok(Some(archive))).boxed()
+    }
+
+    /// Verifies the upload against its digest, then discards it.
+    fn store_artifact(
+        &self,
+        sha256: Digest,
+        upload: Upload,
+    ) -> BoxFuture<'_, Result<Digest, String>> {
+        let stored = async move {
+            let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+            let stored = upload.store(directory.path(), &sha256).await;
+            stored.map(|_| sha256).map_err(|error| error.to_string())
+        };
+        stored.boxed()
+    }
+
+    /// Lists two signed releases: 1.2.0, and 1.3.0, which is revoked.
+    fn read_repository(
+        &self,
+        repository: Repository,
+        _: MetadataSource,
+    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
+        let listed = |version: &str, revoked: Option<&str>| SignedRelease {
+            manifest: Manifest {
+                product: repository.product.clone(),
+                version: version.parse().expect("a version"),
+                platform: platform(),
+                program: None,
+                notes: None,
+                upgrades_from: None,
+                back_up_data: false,
+                hard_fork: false,
+                revoked: revoked.map(str::to_owned),
+                superseded_by: None,
+                cohort: None,
+                not_before: None,
+                certificates: Vec::new(),
+                critical: Vec::new(),
+                provenance: None,
+                irreversible: false,
+            },
+            url: format!("{}/targets/{version}", repository.url),
+            sha256: Digest::of(version.as_bytes()),
+            size: 7,
+            builders: Ok(Default::default()),
+        };
+        let read = VerifiedRepository {
+            releases: vec![
+                listed("1.3.0", Some("it loses writes")),
+                listed("1.2.0", None),
+            ],
+            metadata: repository.metadata.clone(),
+            expires_wall_ms: FORMED_WALL_MS,
+            newer_root: None,
+            root: Digest::of(b"root"),
+            allows_unsigned: repository.url.ends_with("lax"),
+        };
+        ready(Ok(read)).boxed()
+    }
+
+    fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>> {
+        ready(BTreeMap::new()).boxed()
+    }
+
+    fn response_timeout(&self) -> Duration {
+        Duration::from_secs(2)
+    }
+
+    fn consensus(&self) -> RaftStatus {
+        RaftStatus {
+            leader: Some(ME),
+            term: 1,
+            role: "leader".into(),
+            voters: vec![ME],
+            learners: Vec::new(),
+            quorum_ack_age_ms: Some(3),
+            applied: self.locked().state.head.applied,
+            changing: false,
+            outdated: false,
+            lost: None,
+        }
+    }
+
+    fn identity(&self) -> Identity {
+        Identity {
+            cluster: "c-1".into(),
+            node: "node-1".parse().expect("a name"),
+            member: ME,
+            ca_fingerprint: Digest::of(b"ca"),
+            peer: "127.0.0.1:7461".into(),
+            insecure_plaintext: false,
+        }
+    }
+
+    fn journal(
+        &self,
+        order: Order,
+        after: Option<JournalCursor>,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>> {
+        let mut records: Vec<_> = self
+            .locked()
+            .journal
+            .iter()
+            .cloned()
+            .map(Arc::new)
+            .collect();
+        records.retain(|record| {
+            let place = (record.index, record.ordinal);
+            after.is_none_or(|after| match order {
+                Order::Oldest => place > after,
+                Order::Newest => place < after,
+            })
+        });
+        if order == Order::Newest {
+            records.reverse();
+        }
+        records.truncate(limit);
+        ready(Ok(records)).boxed()
+    }
+
+    fn watch_applied(&self) -> Watcher {
+        Watcher::new(self.applied.subscribe())
+    }
+
+    fn transfer_leader(
+        &self,
+        _: Principal,
+        _: Option<String>,
+        _: NodeName,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        ready(Ok(Reply::Unchanged)).boxed()
+    }
+
+    fn change_member(
+        &self,
+        _: Principal,
+        _: Option<String>,
+        _: NodeName,
+        _: MembershipAction,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        ready(Ok(Reply::Unchanged)).boxed()
+    }
+
+    fn rotate_ca(
+        &self,
+        _: Principal,
+        _: Option<String>,
+        _: Option<(String, String)>,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        ready(Ok(Reply::Unchanged)).boxed()
+    }
+
+    fn set_peer_address(&self, node: &NodeName, _peer: &str) -> Result<(), Refusal> {
+        self.locked().state.node(node).map(drop)
+    }
+
+    fn readiness(&self) -> Readiness {
+        Readiness {
+            database_ready: false,
+            alive: true,
+            member_ready: true,
+        }
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.locked().own_wall_ms
+    }
+}

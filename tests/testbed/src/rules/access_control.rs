@@ -1,0 +1,75 @@
+//! I23: a request without the required role changes nothing, and no searched location contains a
+//! secret.
+
+use crate::trace::{Trace, TraceEvent};
+
+pub fn check(trace: &Trace) -> Vec<String> {
+    let mut violations = Vec::new();
+    for line in &trace.events {
+        let TraceEvent::Searched {
+            place,
+            bytes,
+            found,
+        } = line
+        else {
+            continue;
+        };
+        if *bytes == 0 {
+            violations.push(format!("{place} could not be searched"));
+        }
+        violations.extend(
+            found
+                .iter()
+                .map(|secret| format!("{place} contains {secret}")),
+        );
+    }
+    let created = trace.tokens();
+    for (token, status) in trace.token_requests() {
+        let unauthorized = token.starts_with(UNAUTHORIZED_PREFIX) || matches!(status, 401 | 403);
+        if unauthorized && created.contains(token) {
+            violations.push(format!(
+                "{token} was created for an unauthorized caller (HTTP {status})"
+            ));
+        }
+    }
+    violations
+}
+
+/// The name prefix of tokens that tests request without the admin role.
+pub const UNAUTHORIZED_PREFIX: &str = "intruder";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::fixtures::{token_created, valid_trace};
+
+    #[test]
+    fn detects_leaked_secret_and_unauthorized_write() {
+        let searched = |bytes, found: &[&str]| TraceEvent::Searched {
+            place: "a log".to_owned(),
+            bytes,
+            found: found.iter().map(ToString::to_string).collect(),
+        };
+        let write = |token: &str, status| TraceEvent::Write {
+            token: token.to_owned(),
+            status,
+        };
+        for (lines, violations) in [
+            (vec![searched(10, &[]), write(UNAUTHORIZED_PREFIX, 403)], 0),
+            (vec![searched(10, &["a token"])], 1),
+            (vec![searched(0, &[])], 1),
+            (vec![write("t", 403), token_created(50, "t")], 1),
+            (
+                vec![
+                    write(UNAUTHORIZED_PREFIX, 201),
+                    token_created(50, UNAUTHORIZED_PREFIX),
+                ],
+                1,
+            ),
+        ] {
+            let mut trace = valid_trace();
+            trace.events.extend(lines.clone());
+            assert_eq!(check(&trace).len(), violations, "{lines:?}");
+        }
+    }
+}

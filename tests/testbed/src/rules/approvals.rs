@@ -1,0 +1,229 @@
+//! I16: an update starts only with the required approvals.
+//!
+//! They must come from distinct keys and unrevoked tokens, and not from the plan's author. Each
+//! must be a valid signature over the plan's revision and digest. Expiry is not checked, because
+//! the journal does not record it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_core::releases::certificate::verify_signature;
+
+use crate::trace::Trace;
+
+/// The approval requirements, approver keys and approvals at one position in the journal.
+#[derive(Default)]
+struct ApprovalState<'a> {
+    needed: usize,
+    keys: BTreeMap<&'a str, &'a Base64>,
+    scopes: BTreeMap<&'a NodeName, (&'a BTreeSet<NodeName>, &'a BTreeSet<String>)>,
+    /// The author and revision of each update plan.
+    updates: BTreeMap<PlanId, (&'a str, u64)>,
+    approvals: Vec<&'a Fact>,
+}
+
+pub fn check(trace: &Trace) -> Vec<String> {
+    let (mut state, mut found) = (ApprovalState::default(), Vec::new());
+    for entry in trace.all_facts() {
+        match &entry.fact {
+            Fact::SettingsChanged { approvals, .. } => state.needed = *approvals,
+            Fact::TokenCreated {
+                id, key: Some(key), ..
+            } => drop(state.keys.insert(id, key)),
+            Fact::TokenRevoked { id } => drop(state.keys.remove(id.as_str())),
+            Fact::ScopeKept {
+                scope,
+                nodes,
+                approvers,
+                ..
+            } => {
+                state.scopes.insert(scope, (nodes, approvers));
+            }
+            Fact::ScopeDropped { scope } => drop(state.scopes.remove(scope)),
+            Fact::PlanCreated {
+                plan,
+                kind: Some(Kind::Update),
+                ..
+            } => {
+                let author = entry.actor.strip_prefix("token ").unwrap_or_default();
+                state.updates.insert(*plan, (author, 1));
+            }
+            Fact::PlanEdited {
+                plan, other_file, ..
+            } => {
+                state.updates.entry(*plan).and_modify(|(author, revision)| {
+                    *revision += 1;
+                    if *other_file {
+                        *author = entry.actor.strip_prefix("token ").unwrap_or_default();
+                    }
+                });
+            }
+            Fact::PlanApproved { .. } => state.approvals.push(&entry.fact),
+            Fact::PlanStatus { plan, from, to, .. } if from == "Pending" && to == "InProgress" => {
+                found.extend(state.missing_approval(trace, *plan));
+            }
+            _ => {}
+        }
+    }
+    found
+}
+
+impl ApprovalState<'_> {
+    /// Returns a violation if the plan lacks a required approval.
+    fn missing_approval(&self, trace: &Trace, plan: PlanId) -> Option<String> {
+        let (author, revision) = *self.updates.get(&plan)?;
+        let described = trace
+            .plans()
+            .find(|described| described.id == plan.to_string());
+        let mut signed = vec![format!("plan {plan}"), format!("revision {revision}")];
+        signed.extend(described.map(|described| format!("sha256 {}", described.sha256)));
+        let good = self.approvals.iter().filter_map(|fact| {
+            let Fact::PlanApproved {
+                by,
+                statement,
+                signature,
+                ..
+            } = fact
+            else {
+                return None;
+            };
+            let key = self.keys.get(by.as_str())?.as_bytes();
+            let matches_plan = signed
+                .iter()
+                .all(|line| statement.lines().any(|text| text == line));
+            let is_valid = verify_signature(key, statement.as_bytes(), signature.as_bytes());
+            (by != author && matches_plan && is_valid).then_some((key, by.as_str()))
+        });
+        let given: BTreeSet<&str> = BTreeMap::from_iter(good).into_values().collect();
+        let about = trace.all_facts().map(|entry| entry.fact.about());
+        let nodes: BTreeSet<&NodeName> = about
+            .filter_map(|(of, node)| node.filter(|_| of == Some(plan)))
+            .collect();
+        let touched = self
+            .scopes
+            .values()
+            .filter(|(of, _)| of.iter().any(|node| nodes.contains(node)));
+        let mut participants = touched.flat_map(|(_, approvers)| approvers.iter());
+        match participants.find(|id| *id != author && !given.contains(id.as_str())) {
+            Some(missing) => Some(format!("{plan} began without the approval of {missing}")),
+            None => (given.len() < self.needed).then(|| {
+                format!(
+                    "{plan} began with {} of {} approvals",
+                    given.len(),
+                    self.needed
+                )
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+
+    use super::*;
+    use crate::rules::fixtures::{fact, node, valid_trace};
+
+    const PLAN: PlanId = PlanId(1);
+    const SIGNED: &str = "plan p-1\nrevision 1\nsha256 new\n";
+
+    /// Returns the facts that create a token with a key derived from `number` and record its
+    /// approval.
+    fn approval_facts(by: &str, number: u8, statement: &str) -> Vec<Fact> {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap();
+        let key = Base64::from(pair.public_key().as_ref().to_vec());
+        let token_created = Fact::TokenCreated {
+            id: by.to_owned(),
+            grants: "approver".to_owned(),
+            key: Some(key.clone()),
+        };
+        let approved = Fact::PlanApproved {
+            plan: PLAN,
+            by: by.to_owned(),
+            statement: statement.to_owned(),
+            key,
+            signature: pair.sign(statement.as_bytes()).as_ref().to_vec().into(),
+        };
+        vec![token_created, approved]
+    }
+
+    /// Checks a plan that needs two approvals and starts after Anna's approval and the facts in
+    /// `more`.
+    fn check_start_after(more: Vec<Fact>) -> Vec<String> {
+        let needed = Fact::SettingsChanged {
+            url_allow: Vec::new(),
+            release_source: None,
+            voters_max: 3,
+            approvals: 2,
+            snapshot_every: 0,
+        };
+        let created = Fact::PlanCreated {
+            plan: PLAN,
+            kind: Some(Kind::Update),
+            version: None,
+        };
+        let begun = Fact::PlanStatus {
+            plan: PLAN,
+            from: "Pending".to_owned(),
+            to: "InProgress".to_owned(),
+            detail: None,
+        };
+        let facts = [
+            vec![needed, created],
+            approval_facts("anna", 1, SIGNED),
+            more,
+            vec![begun],
+        ];
+        let mut trace = valid_trace();
+        trace
+            .events
+            .extend(facts.concat().into_iter().map(|each| fact(50, 2, each)));
+        check(&trace)
+    }
+
+    #[test]
+    fn detects_missing_or_invalid_approval() {
+        let ben = || approval_facts("ben", 2, SIGNED);
+        let then = |fact| [ben(), vec![fact]].concat();
+        assert_eq!(check_start_after(ben()), Vec::<String>::new());
+        let scope = Fact::ScopeKept {
+            scope: node("shop"),
+            nodes: [node("n2")].into(),
+            approvers: ["carl".to_owned()].into(),
+            rollback: None,
+        };
+        for (what, facts) in [
+            ("too few", Vec::new()),
+            ("one key twice", approval_facts("ben", 1, SIGNED)),
+            ("its maker", approval_facts("admin", 2, SIGNED)),
+            (
+                "another digest",
+                approval_facts("ben", 2, &SIGNED.replace("new", "old")),
+            ),
+            (
+                "another's key",
+                then(approval_facts("ben", 3, SIGNED).remove(0)),
+            ),
+            (
+                "revoked",
+                then(Fact::TokenRevoked {
+                    id: "ben".to_owned(),
+                }),
+            ),
+            (
+                "edited",
+                then(Fact::PlanEdited {
+                    other_file: false,
+                    plan: PLAN,
+                    changes: Vec::new(),
+                }),
+            ),
+            ("a participant is missing", then(scope)),
+        ] {
+            assert_eq!(check_start_after(facts).len(), 1, "{what}");
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! I9: the install path always holds a complete old or new binary, with its original mode and
+//! owner. A path that was never observed also counts as a violation.
+
+use std::collections::BTreeMap;
+
+use crate::trace::{InstallPath, Trace, TraceEvent};
+
+pub fn check(trace: &Trace) -> Vec<String> {
+    let mut first: BTreeMap<&str, &InstallPath> = BTreeMap::new();
+    let mut found = Vec::new();
+    for line in &trace.events {
+        let TraceEvent::Path(path) = line else {
+            continue;
+        };
+        let name = path.database.as_str();
+        let known = path.sha256.as_ref().is_some_and(|sha256| {
+            *sha256 == trace.header.installed || trace.plans().any(|plan| plan.sha256 == *sha256)
+        });
+        if !known {
+            found.push(format!(
+                "the install path of {name} held {:?} at {}",
+                path.sha256, path.at_ms
+            ));
+            continue;
+        }
+        let initial = first.entry(name).or_insert(path);
+        let unchanged =
+            (path.mode, path.owner, path.group) == (initial.mode, initial.owner, initial.group);
+        if !unchanged {
+            found.push(format!(
+                "the file of {name} at {} has mode {:o} of {}:{}, it had {:o} of {}:{}",
+                path.at_ms,
+                path.mode,
+                path.owner,
+                path.group,
+                initial.mode,
+                initial.owner,
+                initial.group
+            ));
+        }
+    }
+    let missing = trace.header.nodes.iter();
+    let missing = missing.filter(|name| !first.contains_key(name.as_str()));
+    found.extend(missing.map(|name| format!("nobody looked at the install path of {name}")));
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::fixtures::{path, valid_trace};
+
+    #[test]
+    fn detects_unknown_file_missing_file_and_changed_mode() {
+        for (sha256, mode, message) in [
+            (Some("half"), 0o755, "held Some"),
+            (None, 0o755, "held None"),
+            (Some("new"), 0o4755, "has mode"),
+        ] {
+            let mut trace = valid_trace();
+            assert_eq!(check(&trace), Vec::<String>::new());
+            trace.events.push(path(4_000, "n1", sha256, mode));
+            assert!(check(&trace)[0].contains(message), "{message}");
+        }
+    }
+
+    #[test]
+    fn detects_unobserved_path() {
+        let mut trace = valid_trace();
+        trace
+            .events
+            .retain(|line| !matches!(line, TraceEvent::Path(path) if path.database == "n3"));
+        assert!(check(&trace)[0].contains("nobody looked"));
+    }
+}

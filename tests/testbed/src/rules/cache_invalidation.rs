@@ -1,0 +1,65 @@
+//! I20: after any member has acknowledged a cache invalidation, no member serves a value from
+//! before that key's minimum cache epoch.
+
+use crate::trace::{Trace, TraceEvent};
+
+pub fn check(trace: &Trace) -> Vec<String> {
+    let stale = trace.events.iter().filter_map(|line| {
+        let TraceEvent::Served {
+            asked_us,
+            member,
+            key,
+            epoch,
+        } = line
+        else {
+            return None;
+        };
+        let min_epoch = min_epoch(trace, key, *asked_us);
+        (*epoch < min_epoch)
+            .then(|| format!("{member} served {key} of epoch {epoch}, below {min_epoch}"))
+    });
+    stale.collect()
+}
+
+/// Returns the highest epoch at which the key had been invalidated by `asked_us`.
+fn min_epoch(trace: &Trace, wanted_key: &str, asked_us: u64) -> u64 {
+    let epochs = trace.events.iter().filter_map(|line| match line {
+        TraceEvent::CacheInvalidated { at_us, key, epoch }
+            if key == wanted_key && *at_us <= asked_us =>
+        {
+            Some(*epoch)
+        }
+        _ => None,
+    });
+    epochs.max().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::fixtures::valid_trace;
+
+    #[test]
+    fn detects_stale_value_only_after_invalidation() {
+        let served = |asked_us, key: &str, epoch| {
+            let mut trace = valid_trace();
+            trace.events.push(TraceEvent::CacheInvalidated {
+                at_us: 100,
+                key: "row".to_owned(),
+                epoch: 5,
+            });
+            let (member, key) = ("n1".to_owned(), key.to_owned());
+            trace.events.push(TraceEvent::Served {
+                asked_us,
+                member,
+                key,
+                epoch,
+            });
+            check(&trace).len()
+        };
+        assert_eq!(served(101, "row", 4), 1);
+        assert_eq!(served(99, "row", 4), 0);
+        assert_eq!(served(101, "row", 5), 0);
+        assert_eq!(served(101, "other", 4), 0);
+    }
+}

@@ -1,0 +1,76 @@
+//! I4: the leader's node is not disrupted while it leads.
+//!
+//! It gets no new slot (the right to be down for an update) unless it is the only voter or a failed
+//! leadership transfer is recorded in that term. A drain permit is accepted only in the term of its
+//! grant.
+
+use aegis_updates_core::fleet::intent::PermitKind;
+use aegis_updates_core::journal::fact::Fact;
+
+use super::check_facts;
+use super::journal_state::JournalState;
+use crate::trace::Trace;
+
+pub fn check(trace: &Trace) -> Vec<String> {
+    check_facts(trace, check_fact)
+}
+
+pub fn check_fact(before: &JournalState, term: u64, fact: &Fact) -> Result<(), String> {
+    match fact {
+        Fact::Granted {
+            node,
+            leader,
+            first: true,
+            ..
+        } => {
+            let member = before.nodes.get(node).and_then(|node| node.member);
+            let exempt = before.handoff_failed_in == Some(term)
+                || before.voters.is_some_and(|voters| voters <= 1);
+            if member == Some(*leader) && !exempt {
+                return Err(format!("{node} led term {term} and was taken first"));
+            }
+            Ok(())
+        }
+        Fact::Permitted {
+            node,
+            generation,
+            kind: PermitKind::Drain,
+            ..
+        } => {
+            let granted = before.nodes.get(node).and_then(|node| node.granted);
+            if granted != Some((*generation, term)) {
+                return Err(format!(
+                    "the drain of {node} began in term {term}, but its grant (generation, term) is {granted:?}"
+                ));
+            }
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::fixtures::{all_healthy, granted, permitted, valid_trace, with_leader};
+
+    #[test]
+    fn detects_grant_to_leader() {
+        let mut trace = valid_trace();
+        assert_eq!(check(&trace), Vec::<String>::new());
+        trace.events.push(with_leader(
+            1,
+            granted(50, "n1", 9, "update", all_healthy()),
+        ));
+        assert!(check(&trace)[0].contains("taken first"));
+    }
+
+    #[test]
+    fn detects_drain_permit_in_another_term() {
+        let mut trace = valid_trace();
+        trace
+            .events
+            .push(permitted(60, "n2", 99, PermitKind::Drain, 1));
+        assert!(check(&trace)[0].contains("began in term"));
+    }
+}

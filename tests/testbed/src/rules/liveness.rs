@@ -1,0 +1,66 @@
+//! I11: once faults stop, every plan ends or waits for an operator within its deadline, and no node
+//! with a healthy database stays drained.
+
+use crate::trace::Trace;
+
+const SETTLED_STATUSES: [&str; 5] = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
+
+pub fn check(trace: &Trace) -> Vec<String> {
+    let mut found = Vec::new();
+    for plan in trace.plans() {
+        if !trace.final_states().any(|rest| rest.plan == plan.id) {
+            found.push(format!("{} never came to rest", plan.id));
+        }
+    }
+    for rest in trace.final_states() {
+        if !SETTLED_STATUSES.contains(&rest.status.as_str()) {
+            found.push(format!("{} is still {}", rest.plan, rest.status));
+        }
+        let before = trace.faults().filter(|fault| fault.from_ms <= rest.at_ms);
+        let last = before.map(|fault| fault.until_ms).max();
+        let since = last.unwrap_or_default().max(trace.header.from_ms);
+        let elapsed_ms = rest.at_ms.saturating_sub(since);
+        if elapsed_ms > trace.header.rest_within_ms {
+            found.push(format!("{} came to rest after {elapsed_ms} ms", rest.plan));
+        }
+        for (name, ready) in &rest.ready {
+            if !ready && trace.version_at(name, rest.at_ms).is_some() {
+                found.push(format!("{name} is healthy and left out of traffic"));
+            }
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::fixtures::{final_state, valid_trace};
+    use crate::trace::TraceEvent;
+
+    #[test]
+    fn detects_unfinished_or_late_plan() {
+        assert_eq!(check(&valid_trace()), Vec::<String>::new());
+        let mut none = valid_trace();
+        none.events
+            .retain(|line| !matches!(line, TraceEvent::FinalState(_)));
+        assert!(check(&none)[0].contains("never came to rest"));
+        let mut moving = valid_trace();
+        moving.events.push(final_state(8_000, "InProgress"));
+        assert!(check(&moving)[0].contains("still InProgress"));
+        let mut late = valid_trace();
+        late.events.push(final_state(1_000_000, "Completed"));
+        assert!(check(&late)[0].contains("after 999000 ms"));
+    }
+
+    #[test]
+    fn detects_node_left_drained() {
+        let mut trace = valid_trace();
+        for line in &mut trace.events {
+            if let TraceEvent::FinalState(rest) = line {
+                rest.ready.insert("n2".to_owned(), false);
+            }
+        }
+        assert!(check(&trace)[0].contains("left out of traffic"));
+    }
+}

@@ -1,0 +1,91 @@
+//! I21: a rollback is possible until the plan's point of no return. After it, a rollback request is
+//! rejected before it starts, and no rollback happens automatically.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::journal::fact::Fact;
+
+use crate::trace::{Trace, TraceEvent};
+
+pub fn check(trace: &Trace) -> Vec<String> {
+    let (mut passed, mut found) = (BTreeSet::new(), Vec::new());
+    for entry in trace.all_facts() {
+        match &entry.fact {
+            Fact::NoReturn { plan, .. } => drop(passed.insert(*plan)),
+            Fact::PlanStatus { plan, to, .. } if to == "RollingBack" && passed.contains(plan) => {
+                found.push(format!(
+                    "{plan} started a rollback after its point of no return"
+                ));
+            }
+            Fact::Granted {
+                plan, node, goal, ..
+            } if goal == "rollback" && passed.contains(plan) => {
+                found.push(format!(
+                    "{node} was granted a rollback after the point of no return of {plan}"
+                ));
+            }
+            _ => {}
+        }
+    }
+    for line in &trace.events {
+        let TraceEvent::RollbackRequested { plan, refused } = line else {
+            continue;
+        };
+        match (passed.contains(plan), refused.as_deref()) {
+            (true, Some("past_no_return")) | (false, None) => {}
+            (true, other) => found.push(format!(
+                "{plan} is past its point of no return, but a rollback request returned {other:?}"
+            )),
+            (false, Some(why)) => found.push(format!(
+                "the rollback of {plan} was rejected before its point of no return: {why}"
+            )),
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_core::base::ids::PlanId;
+
+    use super::*;
+    use crate::rules::fixtures::{all_healthy, fact, granted, node, valid_trace};
+
+    #[test]
+    fn detects_rollback_rejected_early_or_allowed_late() {
+        let plan = PlanId(1);
+        let passed = || {
+            fact(
+                50,
+                2,
+                Fact::NoReturn {
+                    plan,
+                    node: node("n2"),
+                },
+            )
+        };
+        let rollback_request = |refused: Option<&str>| TraceEvent::RollbackRequested {
+            plan,
+            refused: refused.map(str::to_owned),
+        };
+        let rolling_back = Fact::PlanStatus {
+            plan,
+            from: "InProgress".to_owned(),
+            to: "RollingBack".to_owned(),
+            detail: None,
+        };
+        let rollback_grant = || granted(51, "n2", 2, "rollback", all_healthy());
+        for (lines, violations) in [
+            (vec![rollback_grant(), rollback_request(None)], 0),
+            (vec![passed(), rollback_request(Some("past_no_return"))], 0),
+            (vec![rollback_request(Some("past_no_return"))], 1),
+            (vec![passed(), rollback_request(None)], 1),
+            (vec![passed(), rollback_grant()], 1),
+            (vec![passed(), fact(51, 2, rolling_back)], 1),
+        ] {
+            let mut trace = valid_trace();
+            trace.events.extend(lines.clone());
+            assert_eq!(check(&trace).len(), violations, "{lines:?}");
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! I7: at most one generation acts on a host, and an action starts only after the previous one has
+//! ended. A generation is a per-node counter that increases with each instruction from the leader.
+//!
+//! In a trace, no two processes may use one data directory at the same time, and no fact may carry
+//! an older generation than an earlier one.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_core::base::ids::Generation;
+use aegis_updates_core::journal::fact::Fact;
+
+use super::check_facts;
+use super::journal_state::JournalState;
+use crate::trace::{Process, Trace, TraceEvent};
+
+/// The kernel reports a start time to within 10 ms, and an exit is noticed only at the observer's
+/// next check.
+const SLACK_MS: u64 = 50;
+
+pub fn check(trace: &Trace) -> Vec<String> {
+    let mut found = overlapping_processes(trace);
+    found.extend(check_facts(trace, check_fact));
+    found
+}
+
+pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
+    let (node, generation) = match fact {
+        Fact::Granted {
+            node, generation, ..
+        }
+        | Fact::Reverted { node, generation }
+        | Fact::Permitted {
+            node, generation, ..
+        }
+        | Fact::StepEntered {
+            node, generation, ..
+        }
+        | Fact::Answered {
+            node, generation, ..
+        } => (node, *generation),
+        _ => return Ok(()),
+    };
+    let known = before.nodes.get(node).map(|node| node.newest);
+    check_action_start(generation, known.unwrap_or_default(), None)
+        .map_err(|why| format!("{node}: {why}"))
+}
+
+/// Checks that an action for `generation` may start. `newest` is the newest generation that has
+/// acted on the host, and `running` is the action in progress, if any.
+pub fn check_action_start(
+    generation: Generation,
+    newest: Generation,
+    running: Option<u64>,
+) -> Result<(), String> {
+    if let Some(older) = running {
+        return Err(format!(
+            "an effect for {generation} starts while effect {older} runs"
+        ));
+    }
+    if generation < newest {
+        return Err(format!("{generation} acts after {newest}"));
+    }
+    Ok(())
+}
+
+fn overlapping_processes(trace: &Trace) -> Vec<String> {
+    let gap_ms = trace.events.iter().find_map(|line| match line {
+        TraceEvent::Gap { ms } => Some(*ms),
+        _ => None,
+    });
+    let slack_ms = gap_ms.unwrap_or_default() + SLACK_MS;
+    let mut by_database: BTreeMap<&str, Vec<&Process>> = BTreeMap::new();
+    for process in trace.processes() {
+        let of = by_database.entry(&process.database).or_default();
+        of.push(process);
+    }
+    let mut found = Vec::new();
+    for (name, mut processes) in by_database {
+        processes.sort_by_key(|process| process.started_ms);
+        for pair in processes.windows(2) {
+            let [first, second] = pair else { continue };
+            let end = first.ended_ms.unwrap_or(u64::MAX);
+            if end > second.started_ms + slack_ms {
+                found.push(format!(
+                    "two processes of {name} lived together: pid {} until {end}, pid {} from {}",
+                    first.pid, second.pid, second.started_ms
+                ));
+            }
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_core::fleet::intent::PermitKind;
+
+    use super::*;
+    use crate::rules::fixtures::{all_healthy, granted, permitted, process, valid_trace};
+
+    #[test]
+    fn detects_two_processes_on_one_directory() {
+        let mut trace = valid_trace();
+        assert_eq!(check(&trace), Vec::<String>::new());
+        trace.events.push(process("n2", 4_000, None, "old"));
+        assert!(check(&trace)[0].contains("lived together"));
+    }
+
+    #[test]
+    fn detects_action_by_older_generation() {
+        let mut trace = valid_trace();
+        trace
+            .events
+            .push(granted(50, "n2", 9, "update", all_healthy()));
+        trace
+            .events
+            .push(permitted(51, "n2", 8, PermitKind::Restart, 3));
+        assert!(check(&trace)[0].contains("acts after"));
+    }
+
+    #[test]
+    fn detects_stale_or_concurrent_action() {
+        let generation = |number| Generation {
+            incarnation: 1,
+            number,
+        };
+        assert_eq!(
+            check_action_start(generation(2), generation(2), None),
+            Ok(())
+        );
+        assert!(check_action_start(generation(1), generation(2), None).is_err());
+        assert!(check_action_start(generation(3), generation(2), Some(7)).is_err());
+    }
+}

@@ -1,0 +1,177 @@
+//! I19: the write fence, which blocks changes to operator-managed state during a state snapshot, is
+//! respected.
+//!
+//! No fenced write takes effect while the fence is up, and every acknowledged write does take
+//! effect. The fence is lifted in time, and is never raised while a node is being updated.
+
+use aegis_updates_core::base::ids::SnapshotId;
+use aegis_updates_core::base::limits::{FENCE_MAX, RUN_STEP_MAX};
+use aegis_updates_core::journal::fact::Fact;
+
+use super::journal_state::JournalState;
+use crate::trace::{FactEntry, Trace, TraceEvent};
+
+/// The fence's deadline is checked only when the next entry is applied, and the clock can advance
+/// by `RUN_STEP_MAX` between entries.
+const UP_MAX_MS: u64 = FENCE_MAX.0 + RUN_STEP_MAX.0;
+
+struct Fence<'a> {
+    snapshot: SnapshotId,
+    index: u64,
+    /// The latest journal fact when the fence was raised.
+    first: Option<&'a FactEntry>,
+    end: Option<&'a FactEntry>,
+}
+
+impl Fence<'_> {
+    fn up_ms(&self) -> Option<u64> {
+        Some(self.end?.run_ms.saturating_sub(self.first?.run_ms))
+    }
+}
+
+fn fences(trace: &Trace) -> impl Iterator<Item = Fence<'_>> {
+    trace.events.iter().filter_map(|line| {
+        let TraceEvent::Fence { snapshot, index } = *line else {
+            return None;
+        };
+        let ends = |entry: &&FactEntry| {
+            matches!(entry.fact, Fact::SnapshotCompleted { snapshot: of, .. } | Fact::SnapshotAborted { snapshot: of, .. } if of == snapshot)
+        };
+        Some(Fence {
+            snapshot,
+            index,
+            first: trace.all_facts().filter(|entry| entry.index <= index).last(),
+            end: trace.all_facts().find(ends),
+        })
+    })
+}
+
+/// Returns the longest time that a fence was up, in the cluster's run time, which does not advance
+/// during an election.
+pub fn longest_fence_ms(trace: &Trace) -> u64 {
+    let each = fences(trace).filter_map(|fence| fence.up_ms());
+    each.max().unwrap_or_default()
+}
+
+pub fn check(trace: &Trace) -> Vec<String> {
+    let mut found: Vec<String> = fences(trace)
+        .flat_map(|fence| check_fence(trace, &fence))
+        .collect();
+    let created = trace.tokens();
+    for (token, status) in trace.token_requests() {
+        match (status, created.contains(token)) {
+            (423, true) => found.push(format!("{token} was refused as fenced, and made")),
+            (200..300, false) => found.push(format!("{token} was acknowledged, and not made")),
+            _ => {}
+        }
+    }
+    found
+}
+
+fn check_fence(trace: &Trace, fence: &Fence<'_>) -> Vec<String> {
+    let (snapshot, mut found) = (fence.snapshot, Vec::new());
+    match fence.up_ms() {
+        None => found.push(format!("the fence of {snapshot} did not come down")),
+        Some(ms) if ms > UP_MAX_MS => {
+            found.push(format!("the fence of {snapshot} was up for {ms} ms"))
+        }
+        Some(_) => {}
+    }
+    let end = fence.end.map_or(u64::MAX, |end| end.index);
+    let mut state = JournalState::default();
+    for entry in trace.all_facts() {
+        if entry.index <= fence.index {
+            state.apply(entry.term, &entry.fact);
+        } else if entry.index <= end && is_fenced(&entry.fact) {
+            found.push(format!("inside the fence of {snapshot}: {:?}", entry.fact));
+        }
+    }
+    let in_progress = state.members().filter(|(_, node)| node.slot.is_some());
+    found.extend(
+        in_progress.map(|(name, _)| format!("the fence of {snapshot} went up with {name} in hand")),
+    );
+    found
+}
+
+/// Returns whether `fact` can come only from a command that the fence rejects.
+const fn is_fenced(fact: &Fact) -> bool {
+    matches!(
+        fact,
+        Fact::SettingsChanged { .. }
+            | Fact::TokenCreated { .. }
+            | Fact::ScopeKept { .. }
+            | Fact::ScopeDropped { .. }
+            | Fact::PlanApproved { .. }
+            | Fact::RollsScheduled { .. }
+            | Fact::RepositoryTrusted { .. }
+            | Fact::RecordsRestored { .. }
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::fixtures::{fact, token_created, valid_trace};
+
+    /// Checks a trace with a fence from entry `index` to entry `end`, a token created at entry 60,
+    /// and one request for `token`.
+    fn check_with_fence(index: u64, end: Option<u64>, token: &str, status: u16) -> Vec<String> {
+        let (mut trace, snapshot, token) = (valid_trace(), SnapshotId(1), token.to_owned());
+        let proposed = Fact::SnapshotProposed {
+            snapshot,
+            epoch: 1,
+            digest: None,
+            proposer: String::new(),
+        };
+        let aborted = Fact::SnapshotAborted {
+            snapshot,
+            why: String::new(),
+        };
+        trace
+            .events
+            .extend([fact(index, 2, proposed), token_created(60, "made")]);
+        trace.events.extend(end.map(|end| fact(end, 2, aborted)));
+        trace.events.extend([
+            TraceEvent::Fence { snapshot, index },
+            TraceEvent::Write { token, status },
+        ]);
+        check(&trace)
+    }
+
+    #[test]
+    fn detects_fenced_write_and_overdue_fence() {
+        assert_eq!(
+            check_with_fence(50, Some(55), "made", 201),
+            Vec::<String>::new()
+        );
+        assert_eq!(
+            check_with_fence(50, Some(55), "other", 423),
+            Vec::<String>::new()
+        );
+        for (found, wanted) in [
+            (
+                check_with_fence(50, Some(65), "made", 201),
+                "inside the fence",
+            ),
+            (
+                check_with_fence(50, Some(55), "made", 423),
+                "refused as fenced, and made",
+            ),
+            (
+                check_with_fence(50, Some(55), "other", 201),
+                "acknowledged, and not made",
+            ),
+            (check_with_fence(70, None, "made", 201), "did not come down"),
+            (
+                check_with_fence(70, Some(30_000), "made", 201),
+                "was up for",
+            ),
+            (
+                check_with_fence(12, Some(55), "made", 201),
+                "with n2 in hand",
+            ),
+        ] {
+            assert!(found.concat().contains(wanted), "{wanted}: {found:?}");
+        }
+    }
+}

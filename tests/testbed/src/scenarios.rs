@@ -1,0 +1,262 @@
+//! The demo's four scenarios. Each runs one plan on a live cluster, may inject a fault, and defines
+//! the expected result.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
+use serde_json::{Value, json};
+
+use super::cluster::Cluster;
+use super::error::Error;
+use super::releases::{Recipe, Release};
+use super::timings::Timings;
+use super::wait::wait_for;
+use crate::node_updates::StepFact;
+use crate::scenario_result;
+use crate::scenario_result::{Expected, ScenarioResult};
+use crate::scenario_run::{CONNECTIONS, PlanAction, RATE_MIN_PER_S, ScenarioRun, ScenarioSpec};
+
+/// Far fewer than the load generator sends in the shortest scenario.
+const REQUESTS_MIN: usize = 1_000;
+/// Slightly under half of `REQUESTS_MIN`, because every second request is a write.
+const WRITES_MIN: usize = 400;
+/// How long to wait for a node to enter a step, including staging and a leadership transfer.
+const STEP_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// A finished scenario and the plan that it ran.
+#[derive(Debug)]
+pub struct FinishedScenario {
+    pub result: ScenarioResult,
+    pub plan: PlanId,
+    /// The release that ran before the plan. A rollback restores it.
+    pub before: Release,
+}
+
+/// Scenario a: updates every node to `recipe`, followers first and the leader's node last.
+pub async fn roll(cluster: &mut Cluster, recipe: &Recipe) -> Result<FinishedScenario, Error> {
+    let before = cluster.installed.clone();
+    let (release, url) = cluster.publish(recipe, &file_name(recipe)).await?;
+    let title = format!("roll {} → {}", before.version, release.version);
+    let order = PlanAction::Roll(plan_body(cluster, &release, &url, OnNodeFailure::default()));
+    let spec = ScenarioSpec::new("a", title, order);
+    let mut run = ScenarioRun::start(cluster, spec).await?;
+    let plan = run.plan;
+    let status = run.wait_for_plan(cluster).await?;
+    let expected = expected(cluster, &release, &before, "Completed");
+    cluster.installed = release;
+    let result = run.finish(cluster, status, expected).await?;
+    Ok(FinishedScenario {
+        result,
+        plan,
+        before,
+    })
+}
+
+/// Scenario b: the release never becomes healthy on the second node, so the first two nodes are
+/// rolled back.
+pub async fn fail_on_second_node(cluster: &mut Cluster) -> Result<FinishedScenario, Error> {
+    let before = cluster.installed.clone();
+    let order = order(cluster).await?;
+    let (Some(first), Some(second)) = (order.first(), order.get(1)) else {
+        return Err(Error("this scenario needs at least two nodes".to_owned()));
+    };
+    let recipe = Recipe {
+        only_nodes: vec![second.clone()],
+        ..Recipe::faulty("1.2.0", "never-healthy")
+    };
+    let (release, url) = cluster.publish(&recipe, &file_name(&recipe)).await?;
+    let title = format!(
+        "{} never becomes healthy on {second}, the second node, so all nodes are rolled back",
+        release.version
+    );
+    let order = PlanAction::Roll(plan_body(
+        cluster,
+        &release,
+        &url,
+        OnNodeFailure::RollbackAll,
+    ));
+    let spec = ScenarioSpec::new("b", title, order);
+    let mut run = ScenarioRun::start(cluster, spec).await?;
+    let plan = run.plan;
+    let status = run.wait_for_plan(cluster).await?;
+    let mut expected = expected(cluster, &before, &release, "RolledBack");
+    expected.updated_nodes = BTreeSet::from([first.clone(), second.clone()]);
+    // The third node is never updated, so it can remain the leader.
+    expected.order = scenario_result::UpdateOrder::NoneWhileLeading;
+    for (name, database) in &mut expected.databases {
+        // An affected node starts once for the update and once for the rollback.
+        database.starts = if expected.updated_nodes.contains(name) {
+            2
+        } else {
+            0
+        };
+    }
+    let result = run.finish(cluster, status, expected).await?;
+    Ok(FinishedScenario {
+        result,
+        plan,
+        before,
+    })
+}
+
+/// Scenario c: kills the leader's daemon while a database is restarting, then restarts the daemon.
+pub async fn kill_leader(cluster: &mut Cluster) -> Result<FinishedScenario, Error> {
+    let before = cluster.installed.clone();
+    let recipe = Recipe::healthy("1.3.0");
+    let (release, url) = cluster.publish(&recipe, &file_name(&recipe)).await?;
+    let title = format!(
+        "roll {} → {} and kill the leader's daemon while a node is down",
+        before.version, release.version
+    );
+    let order = PlanAction::Roll(plan_body(cluster, &release, &url, OnNodeFailure::default()));
+    let spec = ScenarioSpec::new("c", title, order);
+    let mut run = ScenarioRun::start(cluster, spec).await?;
+    let plan = run.plan;
+    let leader = wait_for_restart(&mut run).await?;
+    cluster.host_mut(&leader)?.kill().await?;
+    run.printer.print_now(
+        "demo",
+        &format!("killed the leader's daemon on {leader} with SIGKILL"),
+    );
+    let restart_at = tokio::time::Instant::now() + cluster.tools.timings.daemon_down.as_duration();
+    while tokio::time::Instant::now() < restart_at {
+        run.follow().await?;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    cluster.start_daemon(&leader)?;
+    run.printer
+        .print_now("demo", &format!("restarted the daemon on {leader}"));
+    let status = run.wait_for_plan(cluster).await?;
+    let mut expected = expected(cluster, &release, &before, "Completed");
+    // Killing the daemon forced a leader change.
+    expected.order = scenario_result::UpdateOrder::NoneWhileLeading;
+    cluster.installed = release;
+    let result = run.finish(cluster, status, expected).await?;
+    Ok(FinishedScenario {
+        result,
+        plan,
+        before,
+    })
+}
+
+/// Scenario d: rolls back a completed update with one request, while the download server is
+/// stopped.
+pub async fn roll_back(
+    cluster: &mut Cluster,
+    roll: &FinishedScenario,
+) -> Result<FinishedScenario, Error> {
+    let (before, release) = (cluster.installed.clone(), roll.before.clone());
+    cluster.stop_origin().await;
+    let title = format!(
+        "roll back {} ({} → {}) with the download server stopped",
+        roll.plan, before.version, release.version
+    );
+    let order = PlanAction::Rollback(roll.plan);
+    let spec = ScenarioSpec::new("d", title, order);
+    let mut run = ScenarioRun::start(cluster, spec).await?;
+    let plan = run.plan;
+    let status = run.wait_for_plan(cluster).await?;
+    let expected = expected(cluster, &release, &before, "Completed");
+    cluster.installed = release;
+    let result = run.finish(cluster, status, expected).await?;
+    Ok(FinishedScenario {
+        result,
+        plan,
+        before,
+    })
+}
+
+/// Builds the body of `POST /plan` with the cluster's shortened timings.
+pub fn plan_body(
+    cluster: &Cluster,
+    release: &Release,
+    url: &str,
+    on_node_failure: OnNodeFailure,
+) -> Value {
+    json!({
+        "version": release.version,
+        "binary_url": url,
+        "sha256": release.sha256,
+        "strategy": strategy(&cluster.tools.timings, on_node_failure),
+    })
+}
+
+fn strategy(timings: &Timings, on_node_failure: OnNodeFailure) -> Strategy {
+    Strategy {
+        on_node_failure,
+        deadlines: Deadlines {
+            drain_grace: timings.drain_grace,
+            ready_settle: timings.ready_settle,
+            verify: timings.verify,
+            rejoin: timings.rejoin,
+            soak: timings.soak,
+            health_grace: timings.health_grace,
+            ..Deadlines::default()
+        },
+        ..Strategy::default()
+    }
+}
+
+/// Returns the default expectations: every node is restarted once and ends on `release`. The only
+/// other binary that may run is `other`.
+pub fn expected(cluster: &Cluster, release: &Release, other: &Release, status: &str) -> Expected {
+    let database = scenario_result::ExpectedDatabase {
+        digest: release.sha256.clone(),
+        version: release.version.clone(),
+        starts: 1,
+    };
+    let names = cluster.names();
+    let databases: BTreeMap<_, _> = names
+        .iter()
+        .map(|name| (name.clone(), database.clone()))
+        .collect();
+    Expected {
+        status: status.to_owned(),
+        databases,
+        digests_allowed: BTreeSet::from([release.sha256.clone(), other.sha256.clone()]),
+        updated_nodes: names.into_iter().collect(),
+        order: scenario_result::UpdateOrder::LeaderLast,
+        max_unavailable: 1,
+        failures: scenario_result::FailurePolicy::Forbidden,
+        requests_min: REQUESTS_MIN,
+        writes_min: WRITES_MIN,
+        rate_min_per_s: RATE_MIN_PER_S,
+        connections_min: CONNECTIONS,
+    }
+}
+
+/// Returns the order of updates: the followers by name, then the leader's node.
+async fn order(cluster: &Cluster) -> Result<Vec<String>, Error> {
+    let leader = cluster.leader().await?;
+    let mut names = cluster.names();
+    names.sort_by_key(|name| (*name == leader, name.clone()));
+    Ok(names)
+}
+
+/// Waits until any database enters the `Restarting` step, and returns the leader's node at that
+/// moment.
+async fn wait_for_restart(run: &mut ScenarioRun) -> Result<String, Error> {
+    let restarting = |fact: &StepFact| fact.step == "Restarting";
+    let mut failed = None;
+    let what = "a node is down";
+    let found = wait_for(STEP_TIMEOUT, what, async || match run.follow().await {
+        Ok(facts) => facts.iter().any(restarting).then_some(()),
+        Err(error) => {
+            failed = Some(error);
+            Some(())
+        }
+    });
+    found.await?;
+    if let Some(error) = failed {
+        return Err(error);
+    }
+    let leader = run.journal.leader().map(ToString::to_string);
+    leader.ok_or_else(|| Error("no leader is known".to_owned()))
+}
+
+fn file_name(recipe: &Recipe) -> String {
+    format!("database-{}", recipe.version)
+}

@@ -1,0 +1,313 @@
+//! The configuration that a seed generates before the run: cluster size, disruption budget,
+//! strategy, releases and fault rate. Deadlines are short, so that a plan takes about a minute of
+//! virtual time.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_core::plans::spec::{Binary, Release as Asked};
+use aegis_updates_core::plans::strategy::{
+    OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Order, Strategy,
+};
+
+use super::invariants::checks_and_hooks::CheckOutcome;
+use super::random::Random;
+use super::world::host::{Behaviour, Catalog, Release};
+
+/// The parameters of one simulated run.
+#[derive(Debug, Clone)]
+pub struct WorldConfig {
+    pub hosts: usize,
+    pub voters: usize,
+    pub strategy: Strategy,
+    /// The cluster's `quorum_loss_grace_ms` setting.
+    pub grace_ms: u64,
+    pub election_ms: u64,
+    /// The binary that every host runs at the start.
+    pub initial_binary: Digest,
+    /// The releases of the first and the second plan.
+    pub releases: Vec<Asked>,
+    pub catalog: Catalog,
+    pub zones: bool,
+    /// Fault frequency, as a percentage of the normal rate.
+    pub fault_rate: u64,
+    pub faults_end_ms: u64,
+    /// The operator also issues optional commands, such as pause, cancel and rollback.
+    pub operator_intervenes: bool,
+    /// Databases can serve clients before their peers have seen them rejoin.
+    pub serves_alone: bool,
+    /// The cluster is at version 2, which enables data checks in plans.
+    pub checks_data: bool,
+    pub colleagues: Vec<Colleague>,
+    /// A lasting failure of one host's post-soak checks: host index, verdict and end time.
+    pub failing_check: Option<(usize, CheckOutcome, u64)>,
+}
+
+/// An optional actor that issues commands alongside the operator.
+#[derive(Debug, Clone, Copy)]
+pub enum Colleague {
+    Holds,
+    Overrides,
+    Previews,
+    Snapshots,
+    Approvers,
+    Caches,
+    Intruder,
+}
+
+impl WorldConfig {
+    pub fn generate(random: &mut Random) -> Self {
+        let hosts: usize = *random.pick(&[2, 3, 3, 3, 4, 5, 5]).unwrap_or(&3);
+        let voters = if hosts.is_multiple_of(2) {
+            hosts - 1
+        } else {
+            hosts
+        };
+        let mut catalog = Catalog::new();
+        let old = add_release(&mut catalog, "1.0.0", Behaviour::Good, BTreeMap::new());
+        let mut asked = vec![
+            release(random, &mut catalog, "1.1.0", hosts),
+            release(random, &mut catalog, "1.2.0", hosts),
+        ];
+        let mut data_format = 0;
+        for asked in &mut asked {
+            data_format += u8::from(random.percent(12));
+            asked.back_up_data = data_format > 0;
+            catalog
+                .entry(asked.sha256)
+                .and_modify(|new| new.data_format = data_format);
+        }
+        let hard_fork = random.percent(8);
+        let mut setting = Self {
+            hosts,
+            voters,
+            strategy: Strategy {
+                hard_fork,
+                ..strategy(random, hosts)
+            },
+            grace_ms: random.between(6, 10) * 1000,
+            election_ms: random.between(300, 1000),
+            initial_binary: old,
+            releases: asked,
+            catalog,
+            zones: random.percent(20),
+            fault_rate: *random.pick(&[0, 30, 100, 100, 200]).unwrap_or(&100),
+            faults_end_ms: random.between(60, 150) * 1000,
+            operator_intervenes: random.percent(50),
+            serves_alone: random.percent(50),
+            checks_data: false,
+            colleagues: Vec::new(),
+            failing_check: None,
+        };
+        setting.strategy.snapshot = random.percent(8);
+        if !hard_fork && random.percent(25) {
+            for asked in &mut setting.releases {
+                asked.irreversible = std::mem::take(&mut asked.back_up_data);
+            }
+            setting.strategy.snapshot |= data_format > 0 && setting.operator_intervenes;
+        }
+        setting.generate_optional_features(random);
+        setting
+    }
+
+    /// Draws the optional features. Each appears in few seeds, because most of them block plans.
+    fn generate_optional_features(&mut self, random: &mut Random) {
+        let colleagues = [
+            (Colleague::Holds, 10),
+            (Colleague::Overrides, 15),
+            (Colleague::Previews, 10),
+            (Colleague::Snapshots, 5),
+            (Colleague::Approvers, 8),
+            (Colleague::Caches, 10),
+            (Colleague::Intruder, 8),
+        ];
+        let enabled = colleagues
+            .into_iter()
+            .filter(|(_, share)| random.percent(*share));
+        self.colleagues = enabled.map(|(colleague, _)| colleague).collect();
+        let strategy = &mut self.strategy;
+        if random.percent(8) {
+            // The virtual wall clock starts at 20:26:40.
+            let begins = random.between(26, 27);
+            let window = format!("daily 20:{begins}-20:{}", random.between(begins + 1, 28));
+            strategy.window = window.parse().ok();
+        }
+        if random.percent(25) {
+            strategy.hooks.extend("migrate".parse().ok());
+        }
+        strategy.canary *= random.between(1, 2) as u32;
+        if random.percent(8) {
+            let host = random.between(0, self.hosts as u64 - 1) as usize;
+            let verdict =
+                [CheckOutcome::Failed, CheckOutcome::NoResult][random.between(0, 1) as usize];
+            self.failing_check = Some((host, verdict, random.between(30, 60) * 1_000));
+        }
+    }
+}
+
+/// Returns a fixed configuration for scenarios, with two good releases and no random faults.
+pub fn fixed_config(hosts: usize) -> WorldConfig {
+    let mut catalog = Catalog::new();
+    let old = add_release(&mut catalog, "1.0.0", Behaviour::Good, BTreeMap::new());
+    let mut asked = Vec::new();
+    for version in ["1.1.0", "1.2.0"] {
+        let digest = add_release(&mut catalog, version, Behaviour::Good, BTreeMap::new());
+        asked.extend(release_spec(version, digest));
+    }
+    WorldConfig {
+        hosts,
+        voters: if hosts.is_multiple_of(2) {
+            hosts - 1
+        } else {
+            hosts
+        },
+        strategy: Strategy {
+            deadlines: deadlines(),
+            unreachable_after: Millis(25_000),
+            progress_deadline: Millis(240_000),
+            rollback_deadline: Millis(240_000),
+            rollback_notice: Millis(2_000),
+            ..Strategy::default()
+        },
+        grace_ms: 6_000,
+        election_ms: 500,
+        initial_binary: old,
+        releases: asked,
+        catalog,
+        zones: false,
+        fault_rate: 0,
+        faults_end_ms: 30_000,
+        operator_intervenes: false,
+        serves_alone: false,
+        colleagues: Vec::new(),
+        failing_check: None,
+        checks_data: false,
+    }
+}
+
+/// Adds a release to the catalog and returns its digest.
+pub fn add_release(
+    catalog: &mut Catalog,
+    version: &str,
+    default_behaviour: Behaviour,
+    overrides: BTreeMap<usize, Behaviour>,
+) -> Digest {
+    let digest = Digest::of(version.as_bytes());
+    let binary = Binary {
+        version: version.to_owned(),
+        digest,
+    };
+    let release = Release {
+        binary,
+        data_format: 0,
+        default_behaviour,
+        overrides,
+    };
+    catalog.insert(digest, release);
+    digest
+}
+
+fn release_spec(version: &str, sha256: Digest) -> Option<Asked> {
+    Some(Asked {
+        version: version.parse().ok()?,
+        url: format!("http://origin/{version}"),
+        sha256,
+        upgrades_from: None,
+        back_up_data: false,
+        hard_fork: false,
+        irreversible: false,
+    })
+}
+
+/// Adds a release that is good (70%), bad on every host (10%) or bad on one host (20%).
+fn release(random: &mut Random, catalog: &mut Catalog, version: &str, hosts: usize) -> Asked {
+    let bad = *random
+        .pick(&[
+            Behaviour::NeverHealthy,
+            Behaviour::CrashesAtStart,
+            Behaviour::DiesAfter { ms: 1_500 },
+            Behaviour::DiesAfter { ms: 9_000 },
+            Behaviour::WrongVersion,
+            Behaviour::Flapping { period_ms: 700 },
+            Behaviour::Flapping { period_ms: 300 },
+            Behaviour::Slow { ms: 2_500 },
+            Behaviour::Slow { ms: 30_000 },
+        ])
+        .unwrap_or(&Behaviour::NeverHealthy);
+    let (default_behaviour, overrides) = match random.between(0, 9) {
+        0..=6 => (Behaviour::Good, BTreeMap::new()),
+        7 => (bad, BTreeMap::new()),
+        _ => {
+            let host = random.between(0, hosts as u64 - 1) as usize;
+            (Behaviour::Good, BTreeMap::from([(host, bad)]))
+        }
+    };
+    let sha256 = add_release(catalog, version, default_behaviour, overrides);
+    // The versions above are well-formed.
+    release_spec(version, sha256).unwrap_or_else(|| unreachable!("{version} is a version"))
+}
+
+fn strategy(random: &mut Random, hosts: usize) -> Strategy {
+    let wide = hosts >= 5 && random.percent(40);
+    Strategy {
+        max_unavailable: if wide { 2 } else { 1 },
+        order: if random.percent(20) {
+            Order::Zone
+        } else {
+            Order::Name
+        },
+        on_node_failure: *random
+            .pick(&[
+                OnNodeFailure::RollbackNode,
+                OnNodeFailure::RollbackAll,
+                OnNodeFailure::RollbackAll,
+                OnNodeFailure::Pause,
+            ])
+            .unwrap_or(&OnNodeFailure::RollbackAll),
+        on_unreachable: if random.percent(50) {
+            OnUnreachable::Pause
+        } else {
+            OnUnreachable::Skip
+        },
+        on_quorum_loss: if random.percent(75) {
+            OnQuorumLoss::RollbackAll
+        } else {
+            OnQuorumLoss::Pause
+        },
+        on_handoff_failure: if random.percent(75) {
+            OnHandoffFailure::Proceed
+        } else {
+            OnHandoffFailure::Pause
+        },
+        deadlines: deadlines(),
+        unreachable_after: Millis(25_000),
+        progress_deadline: Millis(240_000),
+        rollback_deadline: Millis(240_000),
+        rollback_notice: Millis(2_000),
+        canary: u32::from(random.percent(15)),
+        ..Strategy::default()
+    }
+}
+
+fn deadlines() -> Deadlines {
+    Deadlines {
+        staging: Millis(20_000),
+        drain_grace: Millis(300),
+        drain: Millis(1_500),
+        flush: Millis(1_000),
+        backup: Millis(2_000),
+        stop: Millis(4_000),
+        start: Millis(2_000),
+        verify: Millis(6_000),
+        rejoin: Millis(4_000),
+        ready_settle: Millis(300),
+        soak: Millis(1_500),
+        health_grace: Millis(3_000),
+        health_interval: Millis(200),
+        health_timeout: Millis(500),
+        health_successes: 2,
+        ..Deadlines::default()
+    }
+}

@@ -1,0 +1,109 @@
+//! I16: an update starts only with the required approvals. They must come from distinct keys and
+//! valid tokens, be for the plan's exact revision, and exclude the plan's author.
+//!
+//! If the plan touches a scope (a group of nodes) that names approvers, each of them must approve
+//! and no one else can. Replacing an administrator needs signatures from more than half of the
+//! approvers, not counting those whose tokens that administrator created.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::plans::plan::Plan;
+use aegis_updates_core::state_machine::commands::{Command, ReplaceAdmin};
+use aegis_updates_core::state_machine::state::Reply;
+
+use super::command_history::CommandHistory;
+use crate::simulation::oracle::Step;
+use crate::simulation::world::keys;
+
+pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
+    let state = step.after;
+    match (step.command, step.result) {
+        (Command::ExecutePlan(_) | Command::RollNewest(_), Ok(Reply::Plan { id, .. })) => {
+            check_approved(history, &state.plans[id], state.head.clock.wall_ms)
+        }
+        (Command::ApprovePlan(approve), Ok(Reply::Done)) => {
+            check_approver(history, &state.plans[&approve.plan], &step.actor_id())
+        }
+        (Command::ReplaceAdmin(replace), Ok(_)) => check_admin_replacement(step, history, replace),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a plan that starts at `wall_ms` has all the approvals that it needs.
+pub fn check_approved(history: &CommandHistory, plan: &Plan, wall_ms: u64) -> Result<(), String> {
+    // Only a plan that installs a release needs approval.
+    if !plan.is_update() {
+        return Ok(());
+    }
+    let author = history.authors.get(&plan.id);
+    let counts = history.tokens.iter().filter(|(id, holder)| {
+        let given = (plan.id, plan.revision, (*id).clone());
+        let is_valid = !holder.is_revoked() && wall_ms < holder.until_wall_ms;
+        is_valid && author != Some(id) && history.approvals.contains(&given)
+    });
+    let (by, keys): (BTreeSet<_>, BTreeSet<_>) = counts.map(|(id, of)| (id, &of.key)).unzip();
+    let (given, needed) = (keys.len(), history.approvals_needed);
+    if given < needed {
+        return Err(format!(
+            "{} began with {given} of {needed} approvals",
+            plan.id
+        ));
+    }
+    let mut participants = participants(history, plan).into_iter();
+    let missing = participants.find(|id| !by.contains(id) && author != Some(id));
+    missing.map_or(Ok(()), |missing| {
+        Err(format!("{} began without {missing}'s approval", plan.id))
+    })
+}
+
+/// Checks that the token `by` is allowed to approve the plan.
+pub fn check_approver(history: &CommandHistory, plan: &Plan, by: &String) -> Result<(), String> {
+    let participants = participants(history, plan);
+    if history.authors.get(&plan.id) == Some(by) {
+        return Err(format!("{by} approved {}, but is its author", plan.id));
+    }
+    if participants.is_empty() || participants.contains(by) {
+        Ok(())
+    } else {
+        Err(format!(
+            "{by} approved {}, but is not an approver of its scopes",
+            plan.id
+        ))
+    }
+}
+
+/// Returns the approvers of every scope that shares a node with the plan.
+fn participants<'a>(history: &'a CommandHistory, plan: &Plan) -> BTreeSet<&'a String> {
+    let is_selected = |name| {
+        plan.requested_nodes
+            .as_ref()
+            .is_none_or(|of| of.contains(name))
+    };
+    let scopes = history.scopes.values();
+    let touched = scopes.filter(|scope| scope.nodes.iter().any(is_selected));
+    touched.flat_map(|scope| &scope.approvers).collect()
+}
+
+/// Checks that a majority of the eligible approvers signed the replacement of an administrator.
+/// Revocations by that administrator are ignored.
+fn check_admin_replacement(
+    step: &Step<'_>,
+    history: &CommandHistory,
+    replace: &ReplaceAdmin,
+) -> Result<(), String> {
+    let old = &replace.old;
+    let eligible = history.tokens.iter().filter(|(id, holder)| {
+        let belongs_to_old = *id == old || holder.issued_by == *old;
+        let is_revoked = holder.revoked_by.as_ref().is_some_and(|by| by != old);
+        let is_unexpired = step.after.head.clock.wall_ms < holder.until_wall_ms;
+        holder.key.is_some() && is_unexpired && !(belongs_to_old || is_revoked || holder.is_ousted)
+    });
+    let all: Vec<&String> = eligible.map(|(id, _)| id).collect();
+    let text = keys::replacement(step.before.unwrap_or(step.after), old, &replace.new);
+    let signed = all.iter().map(|id| keys::signature(id, &text));
+    let signed = signed.filter(|one| replace.signatures.contains(one));
+    match signed.count() {
+        signed if 2 * signed > all.len() => Ok(()),
+        signed => Err(format!("{old} is replaced by {signed} of {all:?}")),
+    }
+}

@@ -1,0 +1,225 @@
+//! An independent record of the commands that the cluster accepted, mostly from operators.
+//!
+//! Checks that use this record do not depend on what the state machine remembers, so they notice if
+//! it loses a hold, an override or an approval.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::base64::Base64;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId, SnapshotId};
+use aegis_updates_core::fleet::intent::PermitKind;
+use aegis_updates_core::plans::gates::Gate;
+use aegis_updates_core::plans::plan::Status;
+use aegis_updates_core::plans::spec::DrainExpiry;
+use aegis_updates_core::scopes::Scope;
+use aegis_updates_core::state_machine::commands::{Command, InvalidateCache};
+use aegis_updates_core::state_machine::state::Reply;
+
+use super::canary_nodes;
+use super::previews::PreviewBasis;
+use crate::simulation::oracle::Step;
+
+/// What the accepted commands require of the cluster.
+#[derive(Debug, Clone, Default)]
+pub struct CommandHistory {
+    /// The wall time at which each hold expires, by owner.
+    pub holds: BTreeMap<String, u64>,
+    pub overridden: BTreeSet<(PlanId, Gate)>,
+    /// Plans that have had a grant.
+    pub granted: BTreeSet<PlanId>,
+    /// Plans that have had a restart permit, even if that node has since left the cluster.
+    pub past_commit_point: BTreeSet<PlanId>,
+    /// Plans whose canary nodes have all been updated at some point.
+    pub canaries_updated: BTreeSet<PlanId>,
+    /// Plans that an operator resumed after their canary nodes were updated.
+    pub canaries_confirmed: BTreeSet<PlanId>,
+    /// The end of each drain, with the index of the entry that set it.
+    pub drains: BTreeMap<PlanId, (DrainExpiry, u64)>,
+    /// What each preview showed, by the digest that it returned.
+    pub previews: BTreeMap<Digest, PreviewBasis>,
+    pub tokens: BTreeMap<String, TokenHistory>,
+    pub approvals_needed: usize,
+    pub scopes: BTreeMap<NodeName, Scope>,
+    /// The author of each plan: the token that created it or last changed its release file.
+    pub authors: BTreeMap<PlanId, String>,
+    /// The digest of the release that each update installs.
+    pub release_digests: BTreeMap<PlanId, Digest>,
+    /// Node labels. They are keyed by member, because a new node can reuse the name of a removed
+    /// one.
+    pub labels: BTreeMap<MemberId, BTreeMap<NodeName, NodeName>>,
+    /// Each approval, as its plan, revision and approver.
+    pub approvals: BTreeSet<(PlanId, u64, String)>,
+    /// Cache invalidations, by log index.
+    pub invalidations: BTreeMap<u64, InvalidateCache>,
+    /// State snapshots that an operator aborted.
+    pub aborted: BTreeSet<SnapshotId>,
+    /// Plans that roll back at an operator's request.
+    pub requested_rollbacks: BTreeSet<PlanId>,
+}
+
+/// What the accepted commands say about one token.
+#[derive(Debug, Clone, Default)]
+pub struct TokenHistory {
+    /// The token that created this one or last rotated it, and has therefore seen its secret.
+    pub issued_by: String,
+    pub hash: Option<Digest>,
+    pub key: Option<Base64>,
+    pub until_wall_ms: u64,
+    pub revoked_by: Option<String>,
+    /// Whether this token belongs to a replaced administrator, or was issued by one.
+    pub is_ousted: bool,
+}
+
+impl TokenHistory {
+    pub const fn is_revoked(&self) -> bool {
+        self.is_ousted || self.revoked_by.is_some()
+    }
+}
+
+impl CommandHistory {
+    /// Records the entry if it was accepted. Call this after the checks that need the earlier
+    /// history.
+    pub fn record(&mut self, step: &Step<'_>) {
+        let Ok(reply) = step.result else {
+            return;
+        };
+        if matches!(step.actor, Principal::Token { .. }) && *reply != Reply::Unchanged {
+            let by = step.actor_id();
+            self.record_plan_command(step, reply, &by);
+            self.record_cluster_command(step, by);
+        }
+        if let Command::Grant(grant) = step.command {
+            self.granted.insert(grant.plan);
+        }
+        if let Command::AcceptPermit(accept) = step.command
+            && accept.permit.kind == PermitKind::Restart
+        {
+            let intent = step.after.nodes[&accept.node].intent.as_ref();
+            self.past_commit_point
+                .extend(intent.map(|intent| intent.plan));
+        }
+        if !step.facts.is_empty() {
+            let shown = step.after.live_plans().filter(canary_nodes::all_updated);
+            self.canaries_updated.extend(shown.map(|plan| plan.id));
+        }
+    }
+
+    fn record_plan_command(&mut self, step: &Step<'_>, reply: &Reply, by: &str) {
+        let head = &step.after.head;
+        let ends_in = |ms: u64| {
+            let (run_ms, wall_ms) = (head.clock.run_ms + ms, head.clock.wall_ms + ms);
+            (DrainExpiry { run_ms, wall_ms }, head.applied)
+        };
+        match (step.command, reply) {
+            (Command::CreatePlan(spec), Reply::Plan { id, .. }) => {
+                self.authors.insert(*id, by.to_owned());
+                let release = spec.release.as_ref();
+                self.release_digests
+                    .extend(release.map(|release| (*id, release.sha256)));
+                self.drains
+                    .extend(spec.drain_ms.map(|ms| (*id, ends_in(ms))));
+            }
+            (Command::EditPlan(edit), _) => {
+                if let Some(source) = &edit.source
+                    && let Some(was) = self.release_digests.insert(edit.plan, source.sha256)
+                    && was != source.sha256
+                {
+                    self.authors.insert(edit.plan, by.to_owned());
+                }
+            }
+            (Command::UndrainNode(undrain), Reply::Plan { id, .. }) => {
+                self.drains.insert(*id, ends_in(undrain.after_ms));
+            }
+            (Command::ApprovePlan(approve), _) => {
+                self.approvals
+                    .insert((approve.plan, approve.revision, by.to_owned()));
+            }
+            (Command::OverrideGate(command), _) if command.withdrawn => {
+                self.overridden.remove(&(command.plan, command.gate));
+            }
+            (Command::OverrideGate(command), _) => {
+                self.overridden.insert((command.plan, command.gate));
+            }
+            (Command::ResumePlan(resume), _) => {
+                self.canaries_confirmed
+                    .extend(self.canaries_updated.get(&resume.plan));
+                if step.after.plans[&resume.plan].status == Status::RollingBack {
+                    self.requested_rollbacks.insert(resume.plan);
+                }
+            }
+            (Command::RollBackPlan(_) | Command::RestoreBackups(_), Reply::Plan { id, .. }) => {
+                self.requested_rollbacks.insert(*id);
+            }
+            _ => {}
+        }
+    }
+
+    fn record_cluster_command(&mut self, step: &Step<'_>, by: String) {
+        let head = &step.after.head;
+        match step.command {
+            Command::HoldRolls(hold) => {
+                self.holds.insert(by, head.clock.wall_ms + hold.ttl_ms);
+            }
+            Command::ReleaseHold(release) => {
+                let owner = release.of.clone().unwrap_or(by);
+                self.holds.retain(|of, _| !release.all && *of != owner);
+            }
+            Command::LabelNode(command) => {
+                let member = step.after.nodes[&command.node].member;
+                let labels = self.labels.entry(member).or_default();
+                for key in &command.remove {
+                    labels.remove(key);
+                }
+                for label in command.set.clone() {
+                    labels.insert(label.key, label.value);
+                }
+            }
+            Command::RotateToken(token) => {
+                let holder = self.tokens.entry(token.id.clone()).or_default();
+                holder.hash = Some(token.hash);
+                holder.until_wall_ms = head.clock.wall_ms + token.ttl_ms;
+                if by != token.id {
+                    holder.issued_by = by;
+                }
+            }
+            Command::CreateToken(token) => {
+                let holder = TokenHistory {
+                    issued_by: by,
+                    hash: Some(token.hash),
+                    key: token.key.clone(),
+                    until_wall_ms: head.clock.wall_ms + token.ttl_ms,
+                    ..TokenHistory::default()
+                };
+                self.tokens.insert(token.id.clone(), holder);
+            }
+            Command::RevokeToken(token) => {
+                self.tokens.entry(token.id.clone()).or_default().revoked_by = Some(by);
+            }
+            Command::ReplaceAdmin(replace) => {
+                for (id, holder) in &mut self.tokens {
+                    holder.is_ousted |= *id == replace.old || holder.issued_by == replace.old;
+                    holder.revoked_by.take_if(|by| *by == replace.old);
+                }
+            }
+            Command::ChangeSettings(settings) => {
+                self.approvals_needed = settings.approvals.unwrap_or(self.approvals_needed);
+            }
+            Command::PutScope(put) => {
+                self.scopes
+                    .insert(put.scope.name.clone(), put.scope.clone());
+            }
+            Command::DropScope(dropped) => {
+                self.scopes.remove(&dropped.name);
+            }
+            Command::InvalidateCache(command) => {
+                self.invalidations.insert(head.applied, command.clone());
+            }
+            Command::AbortSnapshot(abort) => {
+                self.aborted.insert(abort.snapshot);
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! I10: a plan's final status is accurate. `Completed` requires that every node last reported the
+//! plan's version, and `RolledBack` that no node remains on the new binary.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::fleet::observation::{Notice, Observation, Report};
+use aegis_updates_core::host_machine::Ledger;
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::plan::{Plan, Status};
+use aegis_updates_core::plans::spec::Kind;
+
+use crate::rules::plan_outcome::check_plan_outcome;
+use crate::simulation::oracle::Step;
+use crate::simulation::world::World;
+
+/// Checks the entry's plan status changes and rollbacks against the cluster state.
+pub fn check_state(step: &Step<'_>) -> Result<(), String> {
+    for record in step.facts {
+        check_rollback_target(step, &record.fact)?;
+        if let Fact::PlanStatus { plan, .. } = &record.fact
+            && let Some(plan) = step.after.plans.get(plan)
+        {
+            check_plan_outcome(step.after, plan)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a node rolls back to the target that it had reported before its drain permit in this
+/// plan, however often it was retried since.
+fn check_rollback_target(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
+    let (plan, name, what, goes_to) = match fact {
+        Fact::Granted {
+            plan, node, goal, ..
+        } if goal == "rollback" => {
+            let intent = step
+                .after
+                .nodes
+                .get(node)
+                .and_then(|node| node.intent.as_ref());
+            let wanted = intent.and_then(|intent| intent.goal.target_binary());
+            (
+                plan,
+                node,
+                "is granted to roll",
+                wanted.map(|binary| binary.digest),
+            )
+        }
+        Fact::NodeStatus { plan, node, to, .. } if to == "RolledBack" => {
+            let runs = step.after.nodes.get(node).map(|node| node.database.digest);
+            (plan, node, "rolled", runs.flatten())
+        }
+        _ => return Ok(()),
+    };
+    // A separate rollback plan restores the previous binary of another plan.
+    let is_rollback = |plan: &Plan| plan.kind == Kind::Rollback;
+    if step.after.plans.get(plan).is_some_and(is_rollback) {
+        return Ok(());
+    }
+    let from = step.times.rollback_targets.get(&(*plan, name.clone()));
+    if from.is_none() || from == goes_to.as_ref() {
+        return Ok(());
+    }
+    let short = |digest: Option<&Digest>| digest.map(Digest::short);
+    Err(format!(
+        "{name} {what} back to {:?}, but previously ran {:?}",
+        short(goes_to.as_ref()),
+        short(from)
+    ))
+}
+
+/// Checks a plan that has just ended against what the model hosts really run, and reports a
+/// violation to the oracle.
+pub fn check_hosts(world: &mut World, ended: PlanId) {
+    let found = world.oracle.state.plans.get(&ended).and_then(|plan| {
+        plan.nodes.keys().find_map(|name| {
+            let member = world
+                .members
+                .iter()
+                .find(|member| member.name == *name && !member.removed)?;
+            if has_unreported_recovery(&member.agent.disk) {
+                return None;
+            }
+            let process = member.host.process.as_ref();
+            let target = plan.target_of(name)?;
+            let runs = HostBinary {
+                installed: member.host.installed,
+                reported_version: process.map(super::super::world::host::Process::reported_version),
+            };
+            check_node(plan, name.as_str(), &runs, target.digest, &target.version).err()
+        })
+    });
+    if let Some(detail) = found {
+        world.oracle.record_violation("I10", detail);
+    }
+}
+
+/// Returns whether the host acted without a quorum and has not reported it yet. The plan's status
+/// cannot reflect such an action.
+fn has_unreported_recovery(ledger: &Ledger) -> bool {
+    let is_recovery_report = |observation: &Observation| {
+        matches!(
+            observation.report,
+            Report::Noticed(Notice::ActedIsolated { .. })
+        )
+    };
+    ledger.recovery.is_some() || ledger.outbox.iter().any(is_recovery_report)
+}
+
+/// The true state of a model host: the installed binary and the version that its running database
+/// reports.
+pub struct HostBinary {
+    pub installed: Option<Digest>,
+    pub reported_version: Option<String>,
+}
+
+/// Checks that a node of a `Completed` plan has the target binary installed, and reports the target
+/// version if it is running.
+pub fn check_node(
+    plan: &Plan,
+    name: &str,
+    runs: &HostBinary,
+    digest: Digest,
+    version: &str,
+) -> Result<(), String> {
+    if plan.status != Status::Completed {
+        return Ok(());
+    }
+    if runs.installed != Some(digest) {
+        return Err(format!(
+            "{} is Completed, {name} has {:?} installed",
+            plan.id, runs.installed
+        ));
+    }
+    if runs
+        .reported_version
+        .as_ref()
+        .is_some_and(|reported| reported != version)
+    {
+        return Err(format!(
+            "{} is Completed at {version}, but {name} reports {:?}",
+            plan.id, runs.reported_version
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,153 @@
+//! I21: a rollback is possible until a plan's point of no return, and is rejected before it starts
+//! after that point.
+//!
+//! This file also checks that a plan that would downgrade a node is neither created nor executed
+//! without `allow_downgrade`.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::plans::gates::Gate;
+use aegis_updates_core::plans::plan::Plan;
+use aegis_updates_core::state_machine::commands::{Command, Grant, RollBackPlan};
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::{Reply, State};
+
+use super::command_history::CommandHistory;
+use crate::simulation::oracle::Step;
+
+pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
+    match (step.command, step.result) {
+        (Command::CreatePlan(_) | Command::ExecutePlan(_), Ok(Reply::Plan { id, .. })) => {
+            check_no_downgrade(step.after, *id)
+        }
+        (
+            Command::RollBackPlan(RollBackPlan { plan, nodes, .. }),
+            Err(Refusal::NothingToRollBack { .. }),
+        ) => {
+            let plan = step.after.plans.get(plan);
+            plan.map_or(Ok(()), |plan| {
+                check_nothing_to_roll_back(step.after, plan, nodes.as_ref())
+            })
+        }
+        (Command::Grant(grant), Ok(_)) => check_backups_complete(step.after, grant),
+        (Command::RollBackPlan(_), Err(Refusal::PastNoReturn { plan })) => {
+            let plan = &step.after.plans[plan];
+            if plan.is_irreversible() && history.past_commit_point.contains(&plan.id) {
+                Ok(())
+            } else {
+                Err(format!(
+                    "the rollback of {} was rejected before its point of no return",
+                    plan.id
+                ))
+            }
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a plan with `--snapshot` gets no grant until its state snapshot and database backups
+/// are complete, unless an operator overrode that check.
+fn check_backups_complete(state: &State, grant: &Grant) -> Result<(), String> {
+    let Some(plan) = state
+        .plans
+        .get(&grant.plan)
+        .filter(|plan| plan.is_advancing())
+    else {
+        return Ok(());
+    };
+    let is_complete = |id| {
+        let known = state.snapshots.get(&id);
+        known.is_none_or(|known| !known.is_open() && known.backups.values().all(Option::is_some))
+    };
+    if plan.strategy.snapshot
+        && !plan.overridden.contains(&Gate::Snapshot)
+        && !plan.snapshot.is_some_and(is_complete)
+    {
+        return Err(format!(
+            "{} updates {} before its backups are complete",
+            plan.id, grant.node
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that the plan moves no node to an older version, unless it allows downgrades.
+fn check_no_downgrade(state: &State, id: PlanId) -> Result<(), String> {
+    let Some(plan) = state.plans.get(&id) else {
+        return Ok(());
+    };
+    let Some(release) = plan
+        .release
+        .as_ref()
+        .filter(|_| !plan.strategy.allow_downgrade)
+    else {
+        return Ok(());
+    };
+    for (name, node) in &state.nodes {
+        let selected = plan
+            .requested_nodes
+            .as_ref()
+            .is_none_or(|selected| selected.contains(name));
+        let runs = node.database.version.as_deref();
+        let runs = runs.and_then(|version| version.parse::<semver::Version>().ok());
+        if let Some(runs) = runs.filter(|runs| selected && *runs > release.version) {
+            return Err(format!(
+                "{id} downgrades {name} from {runs} to {} without allow_downgrade",
+                release.version
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Checks a `NothingToRollBack` rejection: none of the selected nodes may be running a binary that
+/// the plan installed.
+fn check_nothing_to_roll_back(
+    state: &State,
+    plan: &Plan,
+    only: Option<&BTreeSet<NodeName>>,
+) -> Result<(), String> {
+    let check_nothing_to_roll_back = plan.nodes.iter().find(|(name, progress)| {
+        let selected = only.is_none_or(|only| only.contains(*name));
+        let installed = plan.target_of(name).map(|target| target.digest);
+        let old = progress
+            .rollback_target
+            .as_ref()
+            .map(|target| target.digest);
+        let runs = state.nodes.get(*name).and_then(|node| node.database.digest);
+        selected && old.is_some() && old != installed && runs.is_some() && runs == installed
+    });
+    check_nothing_to_roll_back.map_or(Ok(()), |(name, _)| {
+        Err(format!(
+            "{} reportedly has nothing to roll back, but {name} runs its binary",
+            plan.id
+        ))
+    })
+}
+
+/// Checks that a host has saved its rollback target when it swaps the binary.
+pub fn check_rollback_target_saved(
+    backups: &BTreeSet<Digest>,
+    target: Digest,
+) -> Result<(), String> {
+    if backups.contains(&target) {
+        return Ok(());
+    }
+    Err(format!(
+        "the rollback target {} was not saved",
+        target.short()
+    ))
+}
+
+/// Checks that a binary that a host installs can read the host's data. `max_format` is the newest
+/// data format that the binary supports. Once the data has a newer format, it cannot be converted
+/// back.
+pub fn check_data_format(max_format: u8, data_format: u8) -> Result<(), String> {
+    if max_format >= data_format {
+        Ok(())
+    } else {
+        Err("rolls back after the point of no return".to_owned())
+    }
+}

@@ -1,0 +1,63 @@
+//! I19: no fenced write takes effect during a state snapshot, and the write fence is lifted in time
+//! even if members are unreachable.
+//!
+//! The write fence blocks changes to the operator-managed state while the members compute and sign
+//! its digest.
+
+use aegis_updates_core::base::limits::RUN_STEP_MAX;
+use aegis_updates_core::snapshots::Status;
+use aegis_updates_core::state_machine::commands::{Apply as _, Class};
+use aegis_updates_core::state_machine::snapshots::fence;
+
+use super::command_history::CommandHistory;
+use crate::simulation::oracle::Step;
+
+/// How long a fence may outlive its deadline. Rejected entries advance the clock without lifting
+/// the fence.
+const LATE_MAX_MS: u64 = 3 * RUN_STEP_MAX.0;
+
+/// Checks that an aborted state snapshot stays aborted, so it has no fence and never completes.
+/// `history` must include this entry.
+pub fn check_stays_aborted(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
+    let mut aborted = history
+        .aborted
+        .iter()
+        .filter_map(|id| step.after.snapshots.get(id));
+    let still_active = aborted.find(|known| !matches!(known.status, Status::Aborted { .. }));
+    still_active.map_or(Ok(()), |known| {
+        Err(format!(
+            "{} was aborted, but is not marked as aborted",
+            known.id
+        ))
+    })
+}
+
+/// Checks that the entry is not a fenced write, and that the fence has not outlived its deadline.
+pub fn check(step: &Step<'_>) -> Result<(), String> {
+    let Some(snapshot) = fence(step.after) else {
+        return Ok(());
+    };
+    let Status::Fenced {
+        index,
+        until_run_ms,
+    } = snapshot.status
+    else {
+        return Ok(());
+    };
+    let was_up = index < step.after.head.applied;
+    if was_up && step.result.is_ok() && step.command.class() == Class::Record {
+        return Err(format!(
+            "{} was accepted behind the fence of {}",
+            step.command.name(),
+            snapshot.id
+        ));
+    }
+    if step.after.run_ms() <= until_run_ms + LATE_MAX_MS {
+        Ok(())
+    } else {
+        Err(format!(
+            "the fence of {} was not lifted in time",
+            snapshot.id
+        ))
+    }
+}

@@ -1,0 +1,504 @@
+//! Models the agent's effects (operations such as stage, swap and stop) on a host: their duration,
+//! their changes and their results.
+//!
+//! An effect is started, applied and finished in three separate events. A crash can therefore come
+//! before it is applied, come after it, or leave it running.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::fleet::intent::Goal;
+use aegis_updates_core::fleet::observation::{IntentResult, Report};
+use aegis_updates_core::host_machine::{
+    BinarySource, Effect, EffectDone, EffectOutput, Failure, FailureKind, Input, Process as Seen,
+};
+use aegis_updates_core::plans::progress::Step;
+
+use super::agent::RunningEffect;
+use super::{Event, World};
+use crate::simulation::invariants::{hosts, permits, reversibility};
+
+impl World {
+    pub fn start_effect(&mut self, id: MemberId, act: u64, what: Effect) {
+        let (now, name) = (self.now, self.member(id).name.clone());
+        self.trace
+            .record(now, format_args!("{name} runs {act} {}", what.name()));
+        self.check_still_unhealthy(id, &what);
+        let generation = self.member(id).agent.disk.newest;
+        self.truth.record_effect_start(
+            id,
+            generation,
+            self.member(id)
+                .agent
+                .running
+                .as_ref()
+                .map(|running| running.id),
+        );
+        let incarnation = self.member(id).agent.incarnation;
+        let effect = now + self.random.between(1, 60);
+        let process = self.member(id).host.process.as_ref();
+        let process = process.map(|process| process.digest);
+        self.member_mut(id).agent.running = Some(RunningEffect {
+            id: act,
+            effect: what,
+            process,
+            incarnation,
+            effect_done: false,
+            orphan: false,
+        });
+        self.schedule(
+            effect,
+            Event::ApplyEffect {
+                member: id,
+                effect_id: act,
+                incarnation,
+            },
+        );
+    }
+
+    /// Checks that a node granted a rollback for being unhealthy is drained only while its host's
+    /// probe still shows that.
+    fn check_still_unhealthy(&mut self, id: MemberId, act: &Effect) {
+        let member = self.member(id);
+        let disk = &member.agent.disk;
+        let goal = disk.work.as_ref().map(|work| &work.intent.goal);
+        if !matches!(act, Effect::Drain { .. })
+            || !matches!(goal, Some(Goal::Rollback { marked: true, .. }))
+            || disk.recovery.is_some()
+        {
+            return;
+        }
+        let machine = member.agent.machine.as_ref();
+        let probe = machine.and_then(|machine| machine.memory.probe.as_ref());
+        let unhealthy = probe.filter(|probe| !probe.database.healthy);
+        let probe_age_ms = unhealthy.map(|probe| member.boot_ms(self.now) - probe.at_ms);
+        self.truth
+            .record_check("drains", id, hosts::check_still_unhealthy(probe_age_ms));
+    }
+
+    /// Applies a running effect to the host and schedules its completion.
+    pub fn apply_effect(&mut self, id: MemberId, act: u64, incarnation: u64) {
+        let Some(running) = self.in_flight(id, act, incarnation) else {
+            return;
+        };
+        let what = running.effect.clone();
+        let (mut low, mut high) = duration_ms(&what);
+        if self.now < self.slow_disk_until_ms {
+            low *= 4;
+            high *= 4;
+        }
+        let mut ends = self.now + self.random.between(low, high);
+        let result = self.execute_effect(id, &what, &mut ends);
+        if let Some(running) = &mut self.member_mut(id).agent.running {
+            running.effect_done = true;
+        }
+        self.results.insert((id, act, incarnation), result);
+        self.schedule(
+            ends,
+            Event::FinishEffect {
+                member: id,
+                effect_id: act,
+                incarnation,
+                cancelled: false,
+            },
+        );
+    }
+
+    /// Completes or cancels an effect and reports the result to the agent. An orphaned effect only
+    /// releases the executor's lock.
+    pub fn finish_effect(&mut self, id: MemberId, act: u64, incarnation: u64, cancelled: bool) {
+        let Some(running) = self.in_flight(id, act, incarnation) else {
+            return;
+        };
+        let (orphan, acted) = (running.orphan, running.effect_done);
+        if cancelled
+            && acted
+            && !matches!(
+                running.effect,
+                Effect::WaitDrained { .. } | Effect::Stage { .. }
+            )
+        {
+            // It is too late to cancel, so the effect completes normally.
+            return;
+        }
+        self.member_mut(id).agent.running = None;
+        let result = self.results.remove(&(id, act, incarnation));
+        let result = match (cancelled, result) {
+            (false, Some(result)) => result,
+            _ => Err(Failure::new(FailureKind::Cancelled, "cancelled")),
+        };
+        let (now, name) = (self.now, self.member(id).name.clone());
+        self.trace.record(
+            now,
+            format_args!(
+                "{name} ended {act}: {}",
+                match &result {
+                    Ok(_) => "ok".to_owned(),
+                    Err(failure) => format!("{:?} {}", failure.kind, failure.detail),
+                }
+            ),
+        );
+        if orphan {
+            self.take_lock(id);
+        } else {
+            self.send_input(id, Input::EffectDone(EffectDone { id: act, result }));
+        }
+    }
+
+    /// Returns the effect if it is still running.
+    fn in_flight(&self, id: MemberId, act: u64, incarnation: u64) -> Option<&RunningEffect> {
+        let running = self.member(id).agent.running.as_ref();
+        running.filter(|running| running.id == act && running.incarnation == incarnation)
+    }
+
+    fn execute_effect(
+        &mut self,
+        id: MemberId,
+        act: &Effect,
+        ends: &mut u64,
+    ) -> Result<EffectOutput, Failure> {
+        let now = self.now;
+        match act {
+            Effect::Stage {
+                target, timeout, ..
+            } => self.stage(id, target.digest, timeout.0, ends),
+            Effect::CheckBackup { digest, .. } => require(
+                self.member(id).host.backups.contains(digest),
+                "no such backup",
+            ),
+            Effect::Drain { hooks, .. } => {
+                self.check_clients_drained(id);
+                let away = self.member(id).host.ready && !self.member(id).host.drained;
+                self.member_mut(id).host.drained = true;
+                self.truth
+                    .record_effect_traffic(id, &self.members, now, away);
+                self.run_pre_stop_hooks(id, hooks)
+            }
+            Effect::Undrain => {
+                self.member_mut(id).host.drained = false;
+                self.truth
+                    .record_effect_traffic(id, &self.members, now, false);
+                Ok(EffectOutput::Nothing)
+            }
+            Effect::WaitDrained { timeout } => {
+                if self.random.percent(10) {
+                    *ends = now + timeout.0;
+                    return Err(Failure::new(FailureKind::TimedOut, "connections are left"));
+                }
+                Ok(EffectOutput::Nothing)
+            }
+            Effect::Flush { .. } => Ok(EffectOutput::Nothing),
+            Effect::BackUp { digest, .. } => {
+                let host = &mut self.member_mut(id).host;
+                let runs = host
+                    .process
+                    .as_ref()
+                    .is_some_and(|process| process.digest == *digest);
+                if runs || host.installed == Some(*digest) {
+                    host.backups.insert(*digest);
+                }
+                require(host.backups.contains(digest), "nothing to back up from")
+            }
+            Effect::Prepare { digest, from, .. } => self.prepare(id, *digest, from),
+            Effect::RemovePrepared => {
+                self.member_mut(id).host.prepared = None;
+                Ok(EffectOutput::Nothing)
+            }
+            Effect::Swap {
+                digest,
+                not_after_ms,
+                locked,
+            } => self.swap(id, *digest, *not_after_ms, *locked),
+            Effect::Stop { timeout, .. } => {
+                self.check_data_invariant(id, true);
+                self.stop(id, timeout.0, ends)
+            }
+            Effect::Start { .. } => self.start(id, act),
+            Effect::Check { hooks, .. } => self.run_host_checks(id, hooks),
+            Effect::Data(effect) => self.data_effect(id, effect),
+            Effect::AskPeers { .. } => Ok(EffectOutput::Peers(self.peer_reports(id))),
+        }
+    }
+
+    fn prepare(
+        &mut self,
+        id: MemberId,
+        digest: Digest,
+        from: &BinarySource,
+    ) -> Result<EffectOutput, Failure> {
+        let host = &mut self.member_mut(id).host;
+        let runs = host.process.as_ref().map(|process| process.digest);
+        let there = match from {
+            // A rollback plan stages nothing, because its target is a saved binary.
+            BinarySource::Staged => host.staged.contains(&digest) || host.backups.contains(&digest),
+            BinarySource::Backup => host.backups.contains(&digest),
+            BinarySource::Running => runs == Some(digest),
+        };
+        host.prepared = there.then_some(digest).or(host.prepared);
+        let is_sound = there || !host.corrupt_downloads.contains(&digest);
+        self.truth
+            .record_check("I6", id, hosts::check_download_verified(is_sound, digest));
+        require(there, "nothing to prepare from")
+    }
+
+    fn stage(
+        &mut self,
+        id: MemberId,
+        digest: Digest,
+        timeout_ms: u64,
+        ends: &mut u64,
+    ) -> Result<EffectOutput, Failure> {
+        if self.member(id).host.staged.contains(&digest) {
+            return Ok(EffectOutput::Nothing);
+        }
+        if self.now < self.origin_down_until_ms {
+            *ends = self.now + self.random.between(1, timeout_ms.clamp(1, 1_000));
+            return Err(Failure::new(
+                FailureKind::Transient,
+                "the origin does not answer",
+            ));
+        }
+        if self.in_fault_phase() && self.random.percent(3) {
+            self.coverage.bad_downloads += 1;
+            self.member_mut(id).host.corrupt_downloads.insert(digest);
+            return Err(Failure::new(FailureKind::Permanent, "wrong digest"));
+        }
+        let host = &mut self.member_mut(id).host;
+        host.corrupt_downloads.remove(&digest);
+        host.staged.insert(digest);
+        Ok(EffectOutput::Nothing)
+    }
+
+    fn swap(
+        &mut self,
+        id: MemberId,
+        digest: Digest,
+        not_after_ms: Option<u64>,
+        locked: bool,
+    ) -> Result<EffectOutput, Failure> {
+        let (now, name) = (self.now, self.member(id).name.clone());
+        let clock = self.member(id).boot_ms(now);
+        let generation = self.member(id).agent.disk.newest;
+        let host = &mut self.member_mut(id).host;
+        if host.installed == Some(digest) {
+            return Ok(EffectOutput::Nothing);
+        }
+        if not_after_ms.is_some_and(|limit| clock > limit) {
+            return Err(Failure::new(
+                FailureKind::LeaseExpired,
+                "the permit's lease is over",
+            ));
+        }
+        if host.prepared != Some(digest) {
+            return Err(Failure::new(
+                FailureKind::Permanent,
+                "nothing lies beside the install path",
+            ));
+        }
+        host.installed = Some(digest);
+        let awaits_data = host.copies.iter().any(|copy| copy.of == digest);
+        host.locked = locked || (awaits_data && not_after_ms.is_some());
+        host.prepared = None;
+        self.check_swap_permitted(id, digest);
+        self.maybe_cut_power_before_start(id, digest);
+        self.trace
+            .record(now, format_args!("{name} swapped to {}", digest.short()));
+        let isolated = self.member(id).agent.disk.recovery.is_some();
+        self.truth.record_swap(id, generation, digest, isolated);
+        let member = self.member(id);
+        let is_rollback = isolated
+            || member
+                .agent
+                .disk
+                .work
+                .as_ref()
+                .is_some_and(|work| work.is_rollback() && work.intent.restore.is_none());
+        if is_rollback && self.config.releases.iter().any(|asked| asked.irreversible) {
+            let reads = self
+                .config
+                .catalog
+                .get(&digest)
+                .map_or(0, |release| release.data_format);
+            let result = reversibility::check_data_format(reads, member.host.data_format);
+            self.truth.record_check("I21", id, result);
+        }
+        Ok(EffectOutput::Nothing)
+    }
+
+    /// Checks that a permit covers the swap of an update or rollback, and that an update has saved
+    /// its rollback target. Swaps that only revert an abandoned update are exempt.
+    fn check_swap_permitted(&mut self, id: MemberId, digest: Digest) {
+        let member = self.member(id);
+        let disk = &member.agent.disk;
+        let Some(intent) = disk.work.as_ref().map(|work| &work.intent) else {
+            return;
+        };
+        let wanted = intent.goal.target_binary().map(|binary| binary.digest);
+        // A revert reinstalls the running binary, whose process may have exited since the effect
+        // began.
+        let ran = member.agent.running.as_ref().and_then(|act| act.process);
+        if disk.recovery.is_some() || wanted != Some(digest) || ran == Some(digest) {
+            return;
+        }
+        let state = &self.oracle.state;
+        let used = permits::check_swap(state, &member.name, intent.generation, disk.attempts);
+        let target_saved = match &intent.goal {
+            Goal::Update {
+                rollback_target, ..
+            } => reversibility::check_rollback_target_saved(
+                &member.host.backups,
+                rollback_target.digest,
+            ),
+            _ => Ok(()),
+        };
+        let asked_ms = self
+            .truth
+            .hosts
+            .get(&id)
+            .map_or(0, |host| host.restart_requested_ms);
+        let permit_fresh = hosts::check_permit_lease(self.now - asked_ms);
+        self.truth
+            .record_check("begins", id, used.and(permit_fresh));
+        self.truth.record_check("I21", id, target_saved);
+    }
+
+    /// Checks a host's first reported result for a generation against what actually happened. Later
+    /// results are not checked, because the database may have become unhealthy and recovered since.
+    pub fn check_reported_result(&mut self, id: MemberId, report: &Report) {
+        let Report::Answered { answer, acted } = report else {
+            return;
+        };
+        let generation = self.member(id).agent.disk.newest;
+        let seen = self.truth.hosts.entry(id).or_default();
+        if std::mem::replace(&mut seen.answered, generation) == generation {
+            return;
+        }
+        let (ready_ms, soak) = (seen.ready_ms, seen.soak);
+        let member = self.member(id);
+        let host = &member.host;
+        let runs = host.process.as_ref().map(|process| process.digest);
+        let result = match answer {
+            IntentResult::Updated { .. } => hosts::check_soaked(self.now - ready_ms, soak),
+            IntentResult::Returned { .. }
+            | IntentResult::Reverted
+            | IntentResult::Failed { .. }
+                if !acted =>
+            {
+                hosts::check_unchanged(host.installed, runs)
+            }
+            _ => Ok(()),
+        };
+        self.truth.record_check("answers", id, result);
+    }
+
+    fn stop(
+        &mut self,
+        id: MemberId,
+        timeout_ms: u64,
+        ends: &mut u64,
+    ) -> Result<EffectOutput, Failure> {
+        let now = self.now;
+        let generation = self.member(id).agent.disk.newest;
+        self.check_clients_drained(id);
+        let ignores_stop = self.in_fault_phase() && self.random.percent(4);
+        let duration_ms = self.random.between(100, 900);
+        let disk = &self.member(id).agent.disk;
+        let restarts = disk.recovery.is_none() && disk.step() == Some(Step::Restarting);
+        let restarts = disk.work.as_ref().filter(|_| restarts);
+        if let Some(wanted) = restarts.and_then(|work| work.intent.goal.target_binary()) {
+            let result =
+                hosts::check_installed_before_stop(self.member(id).host.installed, wanted.digest);
+            self.truth.record_check("restarts", id, result);
+        }
+        let host = &mut self.member_mut(id).host;
+        host.supervised = false;
+        let Some(process) = &mut host.process else {
+            return Ok(EffectOutput::Nothing);
+        };
+        if ignores_stop {
+            *ends = now + timeout_ms;
+            self.coverage.ignored_stops += 1;
+            return Err(Failure::new(FailureKind::TimedOut, "it ignores SIGTERM"));
+        }
+        process.stopping = true;
+        let run = process.run;
+        let isolated = self.member(id).agent.disk.recovery.is_some();
+        let retries = self.config.strategy.deadlines.restart_retries;
+        self.truth
+            .record_stop(id, now, generation, 1 + retries, isolated);
+        self.truth
+            .record_effect_traffic(id, &self.members, now, true);
+        self.schedule(now + duration_ms, Event::DatabaseExits { member: id, run });
+        *ends = now + duration_ms + 5;
+        Ok(EffectOutput::Nothing)
+    }
+
+    fn start(&mut self, id: MemberId, act: &Effect) -> Result<EffectOutput, Failure> {
+        let Effect::Start {
+            digest,
+            with,
+            copy,
+            restore,
+            ..
+        } = act
+        else {
+            return Ok(EffectOutput::Nothing);
+        };
+        let digest = *digest;
+        let fails = restore.is_some() && self.in_fault_phase() && self.random.percent(40);
+        let host = &mut self.member_mut(id).host;
+        let lost = host.prepare_data(digest, *with, copy.as_ref());
+        self.check_lost_writes(id, lost);
+        let host = &mut self.member_mut(id).host;
+        if let Some(restore) = restore.as_ref().filter(|_| host.process.is_none()) {
+            require(!fails, "its backup was not restored")?;
+            host.data_format = restore.backup.trim_start_matches("form-").parse().unwrap();
+            let lost = std::mem::take(&mut host.writes);
+            self.check_lost_writes(id, lost);
+        }
+        self.member_mut(id).host.locked = false;
+        if self.member(id).host.process.is_none() {
+            if self.member(id).host.installed != Some(digest) {
+                return Err(Failure::new(
+                    FailureKind::Permanent,
+                    "another file is installed",
+                ));
+            }
+            self.start_database(id);
+        }
+        let host = &mut self.member_mut(id).host;
+        host.supervised = true;
+        match &host.process {
+            Some(process) if process.digest == digest => Ok(EffectOutput::Started {
+                process: Seen {
+                    pid: process.run as u32,
+                    started: process.started_ms,
+                    supervised: true,
+                },
+                digest,
+            }),
+            _ => Err(Failure::new(
+                FailureKind::Transient,
+                "no process with that digest",
+            )),
+        }
+    }
+}
+
+/// Returns the minimum and maximum milliseconds from applying an effect to its completion.
+const fn duration_ms(act: &Effect) -> (u64, u64) {
+    match act {
+        Effect::Stage { .. } => (50, 800),
+        Effect::WaitDrained { .. } => (10, 500),
+        Effect::BackUp { .. } | Effect::Prepare { .. } => (5, 150),
+        Effect::Start { .. } => (20, 200),
+        _ => (1, 40),
+    }
+}
+
+fn require(condition: bool, error: &str) -> Result<EffectOutput, Failure> {
+    if condition {
+        Ok(EffectOutput::Nothing)
+    } else {
+        Err(Failure::new(FailureKind::Permanent, error))
+    }
+}

@@ -1,0 +1,85 @@
+//! The aegis-updates side of `cargo xtask bench`: builds and runs the ignored tests that take the
+//! measurements.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use crate::dist;
+use crate::executables::{Build, build_test};
+use crate::setup::BuildEnv;
+use crate::shell::{Failure, capture_stdout, cargo, error_at, log, run};
+
+/// The benchmark binaries. All are built up front, so that no compilation overlaps a measurement.
+pub struct Benchmarks {
+    /// The daemon as packaged for hosts. The `daemons` benchmarks start it.
+    program: PathBuf,
+    daemons: PathBuf,
+    /// This binary and the next run members in-process, so they use the release profile.
+    cluster: PathBuf,
+    api: PathBuf,
+}
+
+impl Benchmarks {
+    pub fn build(build_env: &BuildEnv) -> Result<Self, Failure> {
+        Ok(Self {
+            program: dist::program(build_env, dist::DIST_PROFILE)?,
+            daemons: build_test(build_env, "e2e", Build::Dev)?,
+            cluster: build_test(build_env, "cluster", Build::Release)?,
+            api: build_test(build_env, "api", Build::Release)?,
+        })
+    }
+
+    pub fn run_daemon_benchmark(
+        &self,
+        name: &str,
+        (variable, value): (&str, &str),
+    ) -> Result<String, Failure> {
+        capture_stdout(
+            test(&self.daemons, name)
+                .env(variable, value)
+                .env("UPDATER", &self.program),
+        )
+    }
+
+    /// Measures committed writes for aegis-updates and for the etcd leader at the given address.
+    pub fn run_commits(&self, etcd: &str) -> Result<String, Failure> {
+        capture_stdout(test(&self.cluster, "measure::commits").env("ETCD", etcd))
+    }
+
+    pub fn run_growth(&self, name: &str) -> Result<String, Failure> {
+        capture_stdout(&mut test(&self.api, name))
+    }
+}
+
+fn test(executable: &Path, name: &str) -> Command {
+    log(name);
+    let mut command = Command::new(executable);
+    command.args(["--ignored", "--exact", name, "--nocapture"]);
+    command
+}
+
+/// Returns the seconds that `cargo xtask demo` takes in a fresh clone of `HEAD`. Only RocksDB is
+/// already built.
+pub fn time_demo(build_env: &BuildEnv) -> Result<f64, Failure> {
+    let clone = std::env::temp_dir().join(format!("aegis-updates-bench-{}", std::process::id()));
+    run(Command::new("git")
+        .args(["clone", "--quiet"])
+        .arg(build_env.workspace())
+        .arg(&clone))?;
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the benchmark measures real time"
+    )]
+    let started = Instant::now();
+    let result = capture_stdout(
+        cargo()
+            .args(["xtask", "demo"])
+            .current_dir(&clone)
+            .env_remove("CARGO_TARGET_DIR"),
+    );
+    let elapsed = started.elapsed();
+    fs::remove_dir_all(&clone).map_err(error_at(clone.display()))?;
+    result.map(|_| elapsed.as_secs_f64())
+}

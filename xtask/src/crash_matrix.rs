@@ -1,0 +1,26 @@
+//! `cargo xtask crash-matrix`: runs every cell of the crash matrix in turn on real daemons, and
+//! prints a table. `tests/daemons` defines the cells and their expected outcomes.
+
+use crate::setup::{self, FEATURES};
+use crate::shell::{Failure, run};
+
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
+    if let Some(argument) = arguments.first() {
+        return Err(Failure(format!(
+            "crash-matrix takes no arguments, got {argument:?}"
+        )));
+    }
+    let build_env = setup::build_env()?;
+    run(build_env
+        .cargo()
+        .args(["build", "--workspace", "--bins", "--examples"])
+        .args(FEATURES))?;
+    // Use `cargo test`, which prints rows as they finish. Nextest would time out a test that runs
+    // for most of an hour.
+    run(build_env
+        .cargo()
+        .args(["test", "--test", "e2e"])
+        .args(FEATURES)
+        .args(["--", "--ignored", "--exact", "matrix::every_cell"])
+        .arg("--nocapture"))
+}

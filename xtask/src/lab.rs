@@ -1,0 +1,90 @@
+//! `cargo xtask lab systemd|pm2 [--aegis|--data]`: adopts and rolls databases that run under a
+//! process manager.
+//!
+//! The lab is three hosts on this machine, each with its own systemd. This module builds the Debian
+//! package and the releases. The scenario is in `tests/lab/kept.sh`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::real_aegis::{NEW, OLD, ensure_server};
+use crate::setup::{self, BuildEnv, FEATURES};
+use crate::shell::{Failure, error_at, run};
+use crate::{dist, real_aegis};
+
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
+    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let (manager, real) = match words.as_slice() {
+        [manager @ ("systemd" | "pm2")] => (*manager, false),
+        [manager @ ("systemd" | "pm2"), "--aegis"] => (*manager, true),
+        [manager @ ("systemd" | "pm2"), "--data"] => return data_checks(manager),
+        _ => {
+            return Err(Failure(
+                "usage: cargo xtask lab systemd|pm2 [--aegis | --data]".to_owned(),
+            ));
+        }
+    };
+    let build_env = setup::build_env()?;
+    let package = dist::package(&build_env, "release")?;
+    let releases = if real {
+        vec![
+            (OLD, ensure_server(&build_env, OLD)?),
+            (NEW, ensure_server(&build_env, NEW)?),
+        ]
+    } else {
+        mint_releases(&build_env)?
+    };
+    let mut script = Command::new("bash");
+    build_env.set_env(&mut script);
+    script
+        .arg(build_env.workspace().join("tests/lab/kept.sh"))
+        .arg(manager)
+        .arg(package);
+    for (version, path) in releases {
+        script.arg(format!("{version}={}", path.display()));
+    }
+    run(&mut script)
+}
+
+/// Rolls the real aegis-server and rolls it back, with writes to every data model.
+fn data_checks(manager: &str) -> Result<(), Failure> {
+    let build_env = setup::build_env()?;
+    run(build_env
+        .cargo()
+        .env("MANAGER", manager)
+        .env("PACKAGE", dist::package(&build_env, "release")?)
+        .env(real_aegis::ENV_VAR, real_aegis::ensure_servers(&build_env)?)
+        .args(["test", "--workspace", "--test", "e2e"])
+        .args(FEATURES)
+        .args(["--", "--ignored", "--nocapture", "real_aegis::packaged"]))
+}
+
+/// Creates three releases of the reference node, the test database. The last never becomes healthy.
+fn mint_releases(build_env: &BuildEnv) -> Result<Vec<(&'static str, PathBuf)>, Failure> {
+    run(build_env
+        .cargo()
+        .args(["build", "--workspace", "--examples"])
+        .args(FEATURES))?;
+    let node = build_env
+        .target_directory()
+        .join("debug/examples/reference-node");
+    let out = build_env.target_directory().join("hosts");
+    fs::create_dir_all(&out).map_err(error_at(out.display()))?;
+    let releases = [
+        ("1.0.0", "none"),
+        ("1.1.0", "none"),
+        ("1.2.0", "never-healthy"),
+    ];
+    let each = releases.map(|(version, fault)| {
+        let path = out.join(version);
+        mint(&node, version, fault, &path).map(|()| (version, path))
+    });
+    each.into_iter().collect()
+}
+
+fn mint(node: &Path, version: &str, fault: &str, out: &Path) -> Result<(), Failure> {
+    let mut mint = Command::new(node);
+    mint.args(["mint", "--version", version, "--fault", fault, "--out"]);
+    run(mint.arg(out))
+}

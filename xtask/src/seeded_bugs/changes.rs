@@ -1,0 +1,454 @@
+//! The source patches that make up the seeded bugs. `orders.rs` has more.
+//!
+//! Patches are applied only to a copy of the workspace. In the replacement text, `PLANTED` expands
+//! to an expression that is true if the bug is enabled in this process. A test in `tree.rs` fails
+//! if a patch no longer matches the source.
+//!
+//! The comment above each patch describes the incorrect behavior that it introduces.
+
+/// A text replacement in one file. `original` must occur there exactly once. A bug can consist of
+/// several patches.
+pub struct Patch {
+    pub bug: &'static str,
+    pub file: &'static str,
+    pub original: &'static str,
+    pub replacement: &'static str,
+}
+
+pub const fn patch(
+    bug: &'static str,
+    file: &'static str,
+    original: &'static str,
+    replacement: &'static str,
+) -> Patch {
+    Patch {
+        bug,
+        file,
+        original,
+        replacement,
+    }
+}
+
+pub fn all() -> impl Iterator<Item = &'static Patch> {
+    PATCHES.iter().chain(super::orders::OPERATOR_PATCHES)
+}
+
+const PATCHES: &[Patch] = &[
+    // A plan continues after its release is revoked.
+    patch(
+        "quarantine-ignored",
+        "crates/core/src/state_machine/settle/mod.rs",
+        "let release = release.filter(|_| plan.status == Status::InProgress);",
+        "let release = release.filter(|_| plan.status == Status::InProgress && !PLANTED);",
+    ),
+    // The process manager can start the new binary before the agent allows it.
+    patch("start-not-locked", "crates/core/src/host_machine/swap.rs", "is_some_and(Work::start_waits),", "is_some_and(Work::start_waits) && !PLANTED,"),
+    // A plan starts without the required approvals.
+    patch(
+        "approvals-ignored",
+        "crates/core/src/state_machine/approvals.rs",
+        "match by.len() >= needed && missing.is_empty() {",
+        "match by.len() >= needed || PLANTED {",
+    ),
+    // The latest invalidation wins, even if it lowers the minimum cache epoch.
+    patch(
+        "cache-floor-falls",
+        "crates/core/src/state_machine/commands/cluster/invalidate_cache.rs",
+        "let rises = |key: &&String| state.cache_floor(key) < epoch;",
+        "let rises = |key: &&String| PLANTED || state.cache_floor(key) < epoch;",
+    ),
+    // The write fence does not block changes during a state snapshot.
+    patch(
+        "writes-behind-the-fence",
+        "crates/core/src/state_machine/apply.rs",
+        "Class::Record => snapshots::check_fence(state),",
+        "Class::Record if !PLANTED => snapshots::check_fence(state),\n        Class::Record => Ok(()),",
+    ),
+    // The write fence waits forever for members that never respond.
+    patch(
+        "fence-stays-up",
+        "crates/core/src/state_machine/snapshots.rs",
+        "None if is_late(until_run_ms) =>",
+        "None if is_late(until_run_ms) && !PLANTED =>",
+    ),
+    // Older release repository metadata is accepted after newer metadata.
+    patch(
+        "older-metadata-counts",
+        "crates/core/src/state_machine/commands/release/update_metadata.rs",
+        "|| !metadata.versions.follows(&known)",
+        "|| !(PLANTED || metadata.versions.follows(&known))",
+    ),
+    // The leader's node is updated first, without a leadership handoff.
+    patch(
+        "leader-first",
+        "crates/core/src/state_machine/gates.rs",
+        "let leads = leader == Some(node.member);",
+        "let leads = leader == Some(node.member) && !PLANTED;",
+    ),
+    patch(
+        "leader-first",
+        "crates/core/src/decision/order.rs",
+"(!is_sick, zone, leads(view, node), &node.name)",
+"(!is_sick, zone, leads(view, node) != PLANTED, &node.name)",
+    ),
+    // A health check passes regardless of the version that the database reports.
+    patch(
+        "no-health-version",
+        "crates/core/src/fleet/observation.rs",
+        "let version = version.is_some_and(|said| version::same(said, &wanted.version));",
+        "let version = PLANTED || version.is_some_and(|said| version::same(said, &wanted.version));",
+    ),
+    // The majority is computed from the responding voters instead of the configured ones.
+    patch(
+        "alive-voters-counted",
+        "crates/core/src/decision/gates.rs",
+        "let needed = majority(configured.len());",
+        "let needed = majority(if PLANTED { able.len() } else { configured.len() });",
+    ),
+    // A drain permit is accepted in a different term from its grant.
+    patch(
+        "any-term-permits",
+        "crates/core/src/state_machine/commands/node/accept_permit.rs",
+        "if granted.term != context.position.term {",
+        "if granted.term != context.position.term && !PLANTED {",
+    ),
+    // Every change of leader counts as a loss of quorum.
+    patch(
+        "leader-change-is-loss",
+        "crates/core/src/state_machine/commands/cluster/open_term.rs",
+        "judge_gap(state, context, gap,",
+        "judge_gap(state, context, if PLANTED { u64::MAX } else { gap },",
+    ),
+    // The state machine makes the rollback of an unhealthy node wait for a free slot.
+    patch(
+        "sick-waits-for-slot",
+        "crates/core/src/state_machine/commands/node/grant.rs",
+        "let sick = marked && seen.is_sick(&node.name);",
+        "let sick = marked && seen.is_sick(&node.name) && !(PLANTED && node.slot.is_none());",
+    ),
+    // Failing a node on a timeout frees its slot.
+    patch(
+        "timeout-frees-slot",
+        "crates/core/src/state_machine/commands/node/fail_node.rs",
+        "fail(state, context, plan, name, failed.class, &failed.detail)?;",
+        "fail(state, context, plan, name, failed.class, &failed.detail)?;
+        if PLANTED {
+            let node = state.node_mut(name)?;
+            node.slot = None;
+            node.answered = Some(crate::fleet::node::Answered {
+                answer: crate::fleet::observation::Answer::Reverted,
+                acted: true,
+            });
+        }",
+    ),
+    // The replicated run time (`run_ms`) follows the wall clock.
+    patch(
+        "wall-clock-deadlines",
+        "crates/core/src/state_machine/apply.rs",
+        "    state.head.clock.run_ms += (*elapsed_ms)\n",
+        "    let before_ms = state.head.clock.wall_ms;
+    state.head.clock.run_ms += if PLANTED && before_ms > 0 { wall_ms.saturating_sub(before_ms) } else { 0 };
+    state.head.clock.run_ms += (if PLANTED && before_ms > 0 { 0 } else { *elapsed_ms })\n",
+    ),
+    // A host's report for an older generation is applied to the current one.
+    patch(
+        "old-generation-answers",
+        "crates/core/src/state_machine/commands/node/observe.rs",
+        "(seen.generation < node.generation && !notice)",
+        "(seen.generation < node.generation && !notice && !PLANTED)",
+    ),
+    // A permit's lease never expires, even if the daemon was frozen.
+    patch(
+        "lease-ignored",
+        "crates/core/src/host_machine/permits.rs",
+        "lease_end.is_some_and(|end| self.now.ms <= end)",
+        "lease_end.is_some_and(|end| self.now.ms <= end || PLANTED)",
+    ),
+    // Neither the leader nor the state machine enforces the slot limit.
+    patch(
+        "slot-unchecked",
+        "crates/core/src/state_machine/gates.rs",
+        "if holders.len() < slots_max(state, plan) as usize {",
+        "if holders.len() < slots_max(state, plan) as usize || PLANTED {",
+    ),
+    // The rollback of an unhealthy node must pass the same safety checks as a healthy one.
+    patch(
+        "rollback-under-normal-gates",
+        "crates/core/src/decision/gates.rs",
+        "let sick = order::is_sick(view, node);",
+        "let sick = order::is_sick(view, node) && !PLANTED;",
+    ),
+    // A permit is valid for any attempt of its generation.
+    patch(
+        "any-attempt",
+        "crates/core/src/host_machine/permits.rs",
+        "applied.open.contains(&wanted)",
+        "(applied.open.contains(&wanted) || PLANTED && applied.open.iter().any(|open|
+                (open.generation, open.kind) == (wanted.generation, wanted.kind)))",
+    ),
+    // Database quorum loss is timed from the first lost database instead of the last.
+    patch(
+        "longest-loss-counts",
+        "crates/core/src/decision/quorum.rs",
+        "let since = last.1;",
+        "let since = if PLANTED { lost.first()?.1 } else { last.1 };",
+    ),
+    // The leader decides without a recent acknowledgement from a majority.
+    patch(
+        "quorum-ack-ignored",
+        "crates/core/src/decision/gates.rs",
+        "    match view.quorum_ack_age {\n",
+        "    match view.quorum_ack_age {\n        _ if PLANTED => Ok(()),\n",
+    ),
+    // A node with unknown health does not block the update of other nodes.
+    patch(
+        "unknown-is-safe",
+        "crates/core/src/state_machine/gates.rs",
+        "Some(false) if sick && status().is_some() => {}",
+        "Some(false) if sick && status().is_some() => {}\n            None if PLANTED => {}",
+    ),
+    // A host passes the commit point without a restart permit.
+    patch(
+        "no-restart-permit",
+        "crates/core/src/host_machine/swap.rs",
+        "match self.permit(PermitKind::Restart) {",
+        "match if PLANTED { Permitted::Granted { not_after_ms: u64::MAX } } else { self.permit(PermitKind::Restart) } {",
+    ),
+    // A healthy database frees its slot while it is still drained.
+    patch(
+        "drained-frees-slot",
+        "crates/core/src/state_machine/commands/node/observe.rs",
+        "node.database.healthy && !node.database.drained);",
+        "node.database.healthy && (!node.database.drained || PLANTED));",
+    ),
+    // Any result frees the slot, even if the database is unhealthy.
+    patch(
+        "sickness-frees-slot",
+        "crates/core/src/state_machine/commands/node/observe.rs",
+        "} else if untouched && !node.database.healthy {",
+        "} else if untouched && !node.database.healthy || PLANTED {",
+    ),
+    // A permit is accepted although its plan is paused, cancelled or finished.
+    patch(
+        "any-plan-permits",
+        "crates/core/src/state_machine/permits.rs",
+        "if !may {",
+        "if !may && !PLANTED {",
+    ),
+    // A skipped or failed node still gets permits.
+    patch(
+        "skipped-permits",
+        "crates/core/src/state_machine/permits.rs",
+        "Some(progress) if !fits(&progress.status) => {",
+        "Some(progress) if !fits(&progress.status) && !PLANTED => {",
+    ),
+    // The rollback target follows the node's latest report instead of what it ran before the plan.
+    patch(
+        "rollback-target-moves",
+        "crates/core/src/plans/progress.rs",
+        "if !self.permitted {",
+        "if !self.permitted || PLANTED {",
+    ),
+    // The leader appends a permit without repeating the safety checks of its grant.
+    patch(
+        "permit-gates-unchecked",
+        "crates/core/src/decision/permit.rs",
+        "may_permit(state, node, permit)?;",
+        "may_permit(state, node, permit)?;\n    if PLANTED { return Ok(()); }",
+    ),
+    // Pause, cancel, skip and timeout revert a node even after its restart permit.
+    patch(
+        "revert-past-boundary",
+        "crates/core/src/state_machine/commands/node/revert_node.rs",
+        "if node.past_boundary() {",
+        "if node.past_boundary() && !PLANTED {",
+    ),
+    patch(
+        "revert-past-boundary",
+        "crates/core/src/decision/housekeeping.rs",
+        "!wanted && !node.past_boundary()",
+        "!wanted && (!node.past_boundary() || PLANTED)",
+    ),
+    patch(
+        "revert-past-boundary",
+        "crates/core/src/host_machine/permits.rs",
+        "Goal::Revert | Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain => false,",
+        "Goal::Revert => PLANTED,\n            Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain => false,",
+    ),
+    // Any `last_seen` value counts as a rejoin, even one from before the database stopped.
+    patch(
+        "stale-rejoin",
+        "crates/core/src/host_machine/verify.rs",
+        "(Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),",
+        "(Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
+                (_, Some(_)) if PLANTED => work.rejoin = Some(Rejoin::Peers),",
+    ),
+    // An updated node fails as unhealthy if its host is unreachable for `health_grace`.
+    patch(
+        "silence-is-sickness",
+        "crates/core/src/decision/housekeeping.rs",
+        "        None => None,\n        Some(_) => host.unhealthy_for,",
+        "        None => PLANTED.then_some(host.silent_for),\n        Some(_) => host.unhealthy_for,",
+    ),
+    // A plan ends as `RolledBack` although some nodes still run the new release.
+    patch(
+        "mixed-is-rolled-back",
+        "crates/core/src/state_machine/settle/completion.rs",
+        "if new.is_empty() {",
+        "if new.is_empty() || PLANTED {",
+    ),
+    // A host rolls back a database marked unhealthy without checking whether it has recovered.
+    patch(
+        "second-look-skipped",
+        "crates/core/src/host_machine/drain.rs",
+        "if !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {",
+        "if PLANTED || !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {",
+    ),
+    // A node stays drained if its update ends abnormally.
+    patch(
+        "left-drained",
+        "crates/core/src/host_machine/revert.rs",
+        "        if self.ledger.drained {
+            return self.run(Owner::Tidying, Effect::Undrain);",
+        "        if self.ledger.drained && !PLANTED {
+            return self.run(Owner::Tidying, Effect::Undrain);",
+    ),
+    // After a crash during the swap, the daemon assumes that the rename happened.
+    patch(
+        "rename-assumed",
+        "crates/core/src/host_machine/swap.rs",
+        "            if probe.database.installed == Some(wanted) {
+                return self.enter(Step::Restarting);",
+        "            if PLANTED || probe.database.installed == Some(wanted) {
+                return self.enter(Step::Restarting);",
+    ),
+    // A reverted node keeps the new binary, which then runs at its next start.
+    patch(
+        "new-file-stays",
+        "crates/core/src/host_machine/revert.rs",
+        "probe.database.digest.filter(|_| self.ledger.swapped)",
+        "probe.database.digest.filter(|_| self.ledger.swapped && !PLANTED)",
+    ),
+    // A node counts as updated as soon as it responds, without soaking.
+    patch(
+        "soak-ignored",
+        "crates/core/src/host_machine/verify.rs",
+        "let soak = if goes_back {",
+        "let soak = if goes_back || PLANTED {",
+    ),
+    // Idempotency keys are ignored, so a retried write is applied again.
+    patch(
+        "keys-forgotten",
+        "crates/core/src/state_machine/idempotency.rs",
+        "if let Some(known) = known {",
+        "if let Some(known) = known.filter(|_| !PLANTED) {",
+    ),
+    // Linearizable reads return the member's local state, even if it is stale.
+    patch(
+        "stale-reads",
+        "crates/server/src/control/member_service/service_impl.rs",
+        "            Consistency::Linearizable => Ok(Reading {",
+        "            Consistency::Linearizable if PLANTED => Ok(Reading {
+                state: self.replica.state(),
+                stale_ms: None,
+            }),
+            Consistency::Linearizable => Ok(Reading {",
+    ),
+    // A database is stopped without being drained or marked as not ready.
+    patch(
+        "skip-drain",
+        "crates/host/src/driver.rs",
+        "background.ready = ready;",
+        "background.ready = ready || PLANTED;",
+    ),
+    patch(
+        "skip-drain",
+        "crates/host/src/executor/mod.rs",
+        "async fn effect(&self, effect: &Effect, unwanted: &CancellationToken) -> Result<Gave, Failure> {",
+        "async fn effect(&self, effect: &Effect, unwanted: &CancellationToken) -> Result<Gave, Failure> {
+        if matches!(effect, Effect::Drain { .. } | Effect::WaitDrained { .. }) && PLANTED {
+            return Ok(Gave::Nothing);
+        }",
+    ),
+    // A member restored from an old copy of its store participates although it has lost entries
+    // that it acknowledged.
+    patch(
+        "old-copy-trusted",
+        "raft/src/network/client.rs",
+        "AppendAnswer::Conflict if asked.previous <= matched.of(self.to, asked.term) => {",
+        "AppendAnswer::Conflict if asked.previous <= matched.of(self.to, asked.term) && !PLANTED => {",
+    ),
+    patch(
+        "old-copy-trusted",
+        "raft/src/network/routes.rs",
+        "            Participation::Full => Ok(()),",
+        "            Participation::Full => Ok(()),\n            _ if PLANTED => Ok(()),",
+    ),
+    // A binary is used even if its digest does not match.
+    patch(
+        "digest-not-verified",
+        "crates/host/src/binary/verify.rs",
+        "if found == *expected {",
+        "if found == *expected || PLANTED {",
+    ),
+    patch(
+        "digest-not-verified",
+        "crates/host/src/binary/install/apply.rs",
+        "self.digest == *expected",
+        "self.digest == *expected || PLANTED",
+    ),
+    // A rename is treated as durable before its directory is synced.
+    patch(
+        "rename-not-synced",
+        "crates/host/src/files.rs",
+        "fail_point(\"files.renamed\");",
+        "fail_point(\"files.renamed\");\n    if PLANTED { return Ok(()); }",
+    ),
+    // A file is renamed into place before its contents are synced.
+    patch(
+        "bytes-not-synced",
+        "crates/host/src/binary/install/apply.rs",
+        "    file.sync_all().map_err(io_at(\"sync\", &path))?;\n    fail_point(\"prepare.synced\");",
+        "    if !PLANTED { file.sync_all().map_err(io_at(\"sync\", &path))?; }\n    fail_point(\"prepare.synced\");",
+    ),
+    patch(
+        "bytes-not-synced",
+        "crates/host/src/files.rs",
+        "file.sync_all().map_err(at(\"sync\", &aside))?;",
+        "if !PLANTED { file.sync_all().map_err(at(\"sync\", &aside))?; }",
+    ),
+    // A state snapshot does not wait for its database backups.
+    patch(
+        "backups-not-awaited",
+        "crates/core/src/state_machine/snapshots.rs",
+        "snapshot.without_backup().next().is_none()",
+        "(PLANTED || snapshot.without_backup().next().is_none())",
+    ),
+    // An irreversible plan can be rolled back after its point of no return.
+    patch(
+        "back-past-no-return",
+        "crates/core/src/state_machine/transitions.rs",
+        "if plan.past_no_return {",
+        "if plan.past_no_return && !PLANTED {",
+    ),
+    // The applied index is written before the state instead of atomically with it.
+    patch(
+        "applied-apart",
+        "raft/src/store/state.rs",
+        "fail_point(\"state.before\");",
+        "if PLANTED {
+            let mut apart = WriteBatch::default();
+            self.disk.database.put_meta(&mut apart, key::APPLIED, &self.applied)?;
+            self.disk.database.write(apart)?;
+            self.disk.database.sync()?;
+        }
+        fail_point(\"state.before\");",
+    ),
+    // Votes and entries are acknowledged before they are synced.
+    patch(
+        "log-not-synced",
+        "raft/src/store/wal.rs",
+        "let result = database.sync();",
+        "let result = if PLANTED { Ok(()) } else { database.sync() };",
+    ),
+];

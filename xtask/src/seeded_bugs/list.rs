@@ -1,0 +1,175 @@
+//! Lists every seeded bug with the tests that should catch it, fastest first.
+//!
+//! The source patches are in `changes.rs` and `orders.rs`. A test checks that they match this list.
+
+pub struct SeededBug {
+    pub name: &'static str,
+    pub detectors: &'static [Detector],
+}
+
+/// A test that should fail while a bug is enabled.
+pub enum Detector {
+    /// The simulation, starting at seed 1.
+    Simulation,
+    /// One test of a test binary, with extra environment variables.
+    Test {
+        executable: &'static str,
+        test: &'static str,
+        variables: &'static [(&'static str, &'static str)],
+    },
+}
+
+const SIMULATION: &[Detector] = &[Detector::Simulation];
+const CHAOS: &[Detector] = &[Detector::Test {
+    executable: "cluster",
+    test: "chaos::rounds",
+    variables: &[("ROUNDS", "40")],
+}];
+const DAEMONS: &[Detector] = &[Detector::Test {
+    executable: "e2e",
+    test: "rounds::rounds",
+    variables: &[("ROUNDS", "1"), ("FROM", "3")],
+}];
+const RESTORED: &[Detector] = &[Detector::Test {
+    executable: "e2e",
+    test: "restored_member::member_restored_from_old_backup_rejoins_without_losing_writes",
+    variables: &[],
+}];
+const DAMAGE: &[Detector] = &[Detector::Test {
+    executable: "crash",
+    test: "damage::flipped_bit_is_detected_before_use",
+    variables: &[],
+}];
+const FAIL_POINTS: &[Detector] = &[Detector::Test {
+    executable: "crash",
+    test: "fail_points::rolls::roll_recovers_from_each_fail_point",
+    variables: &[("LABELS", "state.before")],
+}];
+/// The second test needs root. The page cache outlives a process, so on a real disk only a file
+/// system shutdown reveals a missing sync.
+const POWER_CUTS: &[Detector] = &[
+    Detector::Test {
+        executable: "replay",
+        test: "seeds",
+        variables: &[("SEEDS", "40")],
+    },
+    Detector::Test {
+        executable: "crash",
+        test: "power::acknowledged_writes_survive_power_cuts",
+        variables: &[("CUTS", "10")],
+    },
+];
+const SWAP_ORDER: &[Detector] = &[Detector::Test {
+    executable: "crash",
+    test: "order::swap_is_durable_before_database_stops",
+    variables: &[],
+}];
+
+pub const SEEDED_BUGS: &[SeededBug] = &[
+    caught_by("leader-first", SIMULATION),
+    caught_by("no-health-version", SIMULATION),
+    caught_by("alive-voters-counted", SIMULATION),
+    caught_by("any-term-permits", SIMULATION),
+    caught_by("leader-change-is-loss", SIMULATION),
+    caught_by("sick-waits-for-slot", SIMULATION),
+    caught_by("timeout-frees-slot", SIMULATION),
+    caught_by("wall-clock-deadlines", SIMULATION),
+    caught_by("old-generation-answers", SIMULATION),
+    caught_by("lease-ignored", SIMULATION),
+    caught_by("slot-unchecked", SIMULATION),
+    caught_by("rollback-under-normal-gates", SIMULATION),
+    caught_by("any-attempt", SIMULATION),
+    caught_by("longest-loss-counts", SIMULATION),
+    caught_by("quorum-ack-ignored", SIMULATION),
+    caught_by("unknown-is-safe", SIMULATION),
+    caught_by("no-restart-permit", SIMULATION),
+    caught_by("drained-frees-slot", SIMULATION),
+    caught_by("sickness-frees-slot", SIMULATION),
+    caught_by("any-plan-permits", SIMULATION),
+    caught_by("skipped-permits", SIMULATION),
+    caught_by("rollback-target-moves", SIMULATION),
+    // Derived from the required behavior alone, without looking at the suites.
+    caught_by("permit-gates-unchecked", SIMULATION),
+    caught_by("revert-past-boundary", SIMULATION),
+    caught_by("stale-rejoin", SIMULATION),
+    caught_by("silence-is-sickness", SIMULATION),
+    caught_by("mixed-is-rolled-back", SIMULATION),
+    caught_by("start-not-locked", SIMULATION),
+    caught_by("approvals-ignored", SIMULATION),
+    caught_by("cache-floor-falls", SIMULATION),
+    caught_by("writes-behind-the-fence", SIMULATION),
+    caught_by("fence-stays-up", SIMULATION),
+    caught_by("backups-not-awaited", SIMULATION),
+    caught_by("back-past-no-return", SIMULATION),
+    caught_by("quarantine-ignored", SIMULATION),
+    caught_by("older-metadata-counts", SIMULATION),
+    // Operator controls and guarantees to clients.
+    caught_by("hold-ignored", SIMULATION),
+    caught_by("any-hold-released", SIMULATION),
+    caught_by("window-ignored", SIMULATION),
+    caught_by("window-end-ignored", SIMULATION),
+    caught_by("canary-does-not-pause", SIMULATION),
+    caught_by("canary-not-alone", SIMULATION),
+    caught_by("drain-never-expires", SIMULATION),
+    caught_by("override-opens-all", SIMULATION),
+    caught_by("stale-preview-accepted", SIMULATION),
+    caught_by("checks-no-ignored", SIMULATION),
+    caught_by("checks-silence-passes", SIMULATION),
+    caught_by("failed-hook-ignored", SIMULATION),
+    caught_by("hooks-on-the-way-back", SIMULATION),
+    caught_by("outsider-approves", SIMULATION),
+    caught_by("participant-not-awaited", SIMULATION),
+    caught_by("ended-approval-counts", SIMULATION),
+    caught_by("revoked-token-obeyed", SIMULATION),
+    caught_by("budget-for-each-plan", SIMULATION),
+    caught_by("residency-misread", SIMULATION),
+    caught_by("abort-ignored", SIMULATION),
+    caught_by("cache-barrier-skipped", SIMULATION),
+    caught_by("common-floor-ignored", SIMULATION),
+    caught_by("no-drain-grace", SIMULATION),
+    caught_by("writes-given-up", SIMULATION),
+    caught_by("foreign-word-obeyed", SIMULATION),
+    caught_by("secret-in-refusal", SIMULATION),
+    caught_by("file-edited-after-start", SIMULATION),
+    caught_by("editor-approves", SIMULATION),
+    caught_by("token-taken-over", SIMULATION),
+    caught_by("old-secret-stays", SIMULATION),
+    caught_by("rotator-forgotten", SIMULATION),
+    caught_by("other-labels-lost", SIMULATION),
+    // Bugs in the host agent and in the layers below the replicated decisions.
+    caught_by("second-look-skipped", SIMULATION),
+    caught_by("left-drained", SIMULATION),
+    caught_by("rename-assumed", SIMULATION),
+    caught_by("new-file-stays", SIMULATION),
+    caught_by("soak-ignored", SIMULATION),
+    caught_by("keys-forgotten", CHAOS),
+    caught_by("stale-reads", CHAOS),
+    caught_by("skip-drain", DAEMONS),
+    caught_by("old-copy-trusted", RESTORED),
+    caught_by("digest-not-verified", DAMAGE),
+    caught_by("rename-not-synced", SWAP_ORDER),
+    caught_by("bytes-not-synced", SWAP_ORDER),
+    caught_by("applied-apart", FAIL_POINTS),
+    caught_by("log-not-synced", POWER_CUTS),
+];
+
+const fn caught_by(name: &'static str, detectors: &'static [Detector]) -> SeededBug {
+    SeededBug { name, detectors }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::super::changes;
+    use super::*;
+
+    #[test]
+    fn every_bug_is_listed_once_and_has_a_patch() {
+        let changed: BTreeSet<_> = changes::all().map(|patch| patch.bug).collect();
+        let listed: BTreeSet<_> = SEEDED_BUGS.iter().map(|bug| bug.name).collect();
+        assert_eq!(listed, changed);
+        assert_eq!(listed.len(), SEEDED_BUGS.len(), "a bug is listed twice");
+        assert!(SEEDED_BUGS.len() >= 20 && SEEDED_BUGS.iter().all(|bug| !bug.detectors.is_empty()));
+    }
+}

@@ -1,0 +1,180 @@
+//! The suites that `cargo xtask suites` can run. CI runs at most a short version of each.
+
+/// One long-running test in a test binary.
+pub struct Suite {
+    pub name: &'static str,
+    pub executable: &'static str,
+    pub test: &'static str,
+    /// Environment variables for a full run, such as every fail point of a sweep. Command-line
+    /// flags override them.
+    pub variables: &'static [(&'static str, &'static str)],
+    pub build_kind: BuildKind,
+}
+
+/// How a suite's test binary is built.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BuildKind {
+    /// With the rest of the workspace.
+    Workspace,
+    /// Separately, with the flags for deterministic replay.
+    Replay,
+}
+
+const ALL_LABELS: &[(&str, &str)] = &[("LABELS", "all")];
+/// Random requests per API operation, in addition to those derived from the OpenAPI description.
+const MANY_EXAMPLES: &[(&str, &str)] = &[("EXAMPLES", "100")];
+const ALL_CALLS: &[(&str, &str)] = &[("SYSCALLS", "all")];
+
+pub const SUITES: &[Suite] = &[
+    suite("simulation", "simulation", "seeds", &[]),
+    Suite {
+        build_kind: BuildKind::Replay,
+        ..suite("replay", "replay", "seeds", &[("SEEDS", "500")])
+    },
+    suite("cluster-chaos", "cluster", "chaos::rounds", &[]),
+    suite("e2e", "e2e", "rounds::rounds", &[]),
+    suite("namespaces", "e2e", "namespaces::cuts", &[]),
+    suite(
+        "week",
+        "e2e",
+        "week::week_of_operations_fails_no_request",
+        &[],
+    ),
+    suite(
+        "power-cuts",
+        "crash",
+        "power::acknowledged_writes_survive_power_cuts",
+        &[("CUTS", "100")],
+    ),
+    suite(
+        "member-disk",
+        "crash",
+        "member_disk::full_disk_stops_member_without_losing_writes",
+        &[],
+    ),
+    suite(
+        "points-rolls",
+        "crash",
+        "fail_points::rolls::roll_recovers_from_each_fail_point",
+        ALL_LABELS,
+    ),
+    suite(
+        "points-forming",
+        "crash",
+        "fail_points::forming::init_and_join_recover_from_each_fail_point",
+        ALL_LABELS,
+    ),
+    suite(
+        "points-behind",
+        "crash",
+        "fail_points::behind::snapshot_install_recovers_from_each_fail_point",
+        ALL_LABELS,
+    ),
+    suite(
+        "points-deposed",
+        "crash",
+        "fail_points::truncated::log_truncation_recovers_from_each_fail_point",
+        ALL_LABELS,
+    ),
+    suite(
+        "calls-update",
+        "crash",
+        "syscalls::update_is_atomic_at_every_system_call",
+        ALL_CALLS,
+    ),
+    suite(
+        "calls-rollback",
+        "crash",
+        "syscalls::rollback_is_atomic_at_every_system_call",
+        ALL_CALLS,
+    ),
+    suite(
+        "awaits-update",
+        "crash",
+        "awaits::update_is_atomic_when_dropped_at_any_await",
+        &[],
+    ),
+    suite(
+        "awaits-rollback",
+        "crash",
+        "awaits::rollback_is_atomic_when_dropped_at_any_await",
+        &[],
+    ),
+    suite(
+        "swap-order",
+        "crash",
+        "order::swap_is_durable_before_database_stops",
+        &[],
+    ),
+    suite("fuzz-entries", "fuzz", "targets::entries::entries", &[]),
+    suite("fuzz-rows", "fuzz", "targets::rows::rows", &[]),
+    suite("fuzz-images", "fuzz", "targets::images::images", &[]),
+    suite(
+        "fuzz-ledgers",
+        "fuzz",
+        "targets::ledgers::ledgers_of_hosts",
+        &[],
+    ),
+    suite("fuzz-raft", "fuzz", "targets::messages::raft_bodies", &[]),
+    suite("fuzz-peers", "fuzz", "targets::messages::peer_bodies", &[]),
+    suite(
+        "fuzz-settings",
+        "fuzz",
+        "targets::configuration::configuration",
+        &[],
+    ),
+    suite("fuzz-texts", "fuzz", "targets::texts::texts", &[]),
+    suite(
+        "fuzz-manifests",
+        "fuzz",
+        "targets::manifests::manifests",
+        &[],
+    ),
+    suite("fuzz-archives", "fuzz", "targets::archives::archives", &[]),
+    suite("fuzz-requests", "fuzz", "targets::requests::requests", &[]),
+    suite(
+        "schema-admin",
+        "fuzz",
+        "schema::schema_as_an_administrator",
+        MANY_EXAMPLES,
+    ),
+    suite(
+        "schema-viewer",
+        "fuzz",
+        "schema::schema_as_a_viewer",
+        MANY_EXAMPLES,
+    ),
+    suite(
+        "full-disk",
+        "crash",
+        "full_disk::update_on_full_disk_is_atomic_and_resumes",
+        &[],
+    ),
+    suite(
+        "bit-flips",
+        "crash",
+        "damage::flipped_bit_is_detected_before_use",
+        &[],
+    ),
+    suite(
+        "damaged-host",
+        "crash",
+        "damaged_host::daemon_reports_or_repairs_corrupt_files",
+        &[("FLIPS", "20")],
+    ),
+];
+
+const fn suite(
+    name: &'static str,
+    executable: &'static str,
+    test: &'static str,
+    variables: &'static [(&'static str, &'static str)],
+) -> Suite {
+    Suite {
+        name,
+        executable,
+        test,
+        variables,
+        build_kind: BuildKind::Workspace,
+    }
+}

@@ -1,0 +1,164 @@
+//! `cargo xtask suites [--seeds N] [--rounds N] [--cuts N] [--hours N] [--from N] [--release]
+//! [SUITE …]`: runs the suites for longer than CI does.
+//!
+//! Prints a table of runs, violations, injected faults and coverage. The table is informational:
+//! each suite's exit status decides whether it passed.
+
+mod list;
+mod table;
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
+use std::process::Command;
+use std::time::Instant;
+
+use list::{BuildKind, SUITES, Suite};
+use table::Row;
+
+use crate::executables::{Build, SeedCount, build_replay, build_test};
+use crate::setup::{self, BuildEnv};
+use crate::shell::{Failure, error_at, log};
+
+/// Each flag, with the environment variable that passes it to the tests.
+const FLAGS: [(&str, &str); 5] = [
+    ("--seeds", "SEEDS"),
+    ("--rounds", "ROUNDS"),
+    ("--cuts", "CUTS"),
+    ("--hours", "HOURS"),
+    ("--from", "FROM"),
+];
+
+pub fn execute(arguments: &[String]) -> Result<(), Failure> {
+    let Options {
+        variables,
+        selected,
+        build,
+    } = parse_options(arguments)?;
+    let build_env = setup::build_env()?;
+    let (mut lines, mut failed) = (Vec::new(), Vec::new());
+    for suite in SUITES {
+        if !selected.is_empty() && !selected.contains(&suite.name) {
+            continue;
+        }
+        log(format!("running suite {}", suite.name));
+        let row = run_suite(&build_env, suite, &variables, build)?;
+        if row.failed {
+            failed.push(suite.name);
+        }
+        lines.push(row);
+        print!("{}", table::render(&lines));
+    }
+    if failed.is_empty() {
+        return Ok(());
+    }
+    Err(Failure(format!("failed suites: {}", failed.join(", "))))
+}
+
+type Variables = BTreeMap<&'static str, String>;
+
+struct Options {
+    variables: Variables,
+    selected: Vec<&'static str>,
+    build: Build,
+}
+
+fn parse_options(arguments: &[String]) -> Result<Options, Failure> {
+    let (mut variables, mut selected) = (Variables::new(), Vec::new());
+    let mut build = Build::Dev;
+    let mut rest = arguments.iter();
+    while let Some(argument) = rest.next() {
+        if let Some((_, variable)) = FLAGS.iter().find(|(flag, _)| flag == argument) {
+            let number = rest.next().filter(|value| value.parse::<u64>().is_ok());
+            let number = number.ok_or_else(|| Failure(format!("{argument} requires a number")))?;
+            variables.insert(variable, number.clone());
+        } else if argument == "--release" {
+            build = Build::Optimized;
+        } else if let Some(suite) = SUITES.iter().find(|suite| suite.name == argument) {
+            selected.push(suite.name);
+        } else {
+            let names: Vec<_> = SUITES.iter().map(|suite| suite.name).collect();
+            let names = names.join(", ");
+            return Err(Failure(format!(
+                "unknown suite or flag {argument:?}; available suites: {names}"
+            )));
+        }
+    }
+    Ok(Options {
+        variables,
+        selected,
+        build,
+    })
+}
+
+/// Builds and runs one suite, echoing its output, and returns its table row.
+fn run_suite(
+    build_env: &BuildEnv,
+    suite: &Suite,
+    variables: &Variables,
+    build: Build,
+) -> Result<Row, Failure> {
+    let path = match suite.build_kind {
+        BuildKind::Workspace => build_test(build_env, suite.executable, build)?,
+        BuildKind::Replay => build_replay(build_env, SeedCount::Many)?,
+    };
+    // Merge stdout and stderr, because a suite may print its summary to either.
+    let (reader, writer) = std::io::pipe().map_err(error_at("a pipe"))?;
+    let mut command = Command::new(&path);
+    build_env.set_env(&mut command);
+    command
+        .args(["--exact", suite.test, "--include-ignored", "--nocapture"])
+        .current_dir(build_env.workspace())
+        .envs(suite.variables.iter().copied())
+        .envs(variables)
+        .stdout(writer.try_clone().map_err(error_at("a pipe"))?)
+        .stderr(writer);
+    #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
+    let started = Instant::now();
+    let mut child = command.spawn().map_err(error_at(path.display()))?;
+    let mut row = Row::new(suite.name);
+    let mut ran = false;
+    // `command` holds the write ends of the pipe. Drop it, so that reading ends when the child
+    // exits.
+    drop(command);
+    for text in BufReader::new(reader).lines().map_while(Result::ok) {
+        println!("{text}");
+        ran |= text == "running 1 test";
+        row.parse_line(&text);
+    }
+    let status = child.wait().map_err(error_at(path.display()))?;
+    if !ran {
+        return Err(Failure(format!(
+            "{} has no test {}",
+            suite.executable, suite.test
+        )));
+    }
+    row.seconds = started.elapsed().as_secs();
+    row.failed = !status.success();
+    Ok(row)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str) -> Result<Options, Failure> {
+        let words: Vec<_> = text.split_whitespace().map(str::to_owned).collect();
+        parse_options(&words)
+    }
+
+    #[test]
+    fn parses_flags_and_suites_and_rejects_invalid_arguments() {
+        let Ok(options) = parse("--seeds 5 --release simulation") else {
+            panic!("valid arguments were rejected");
+        };
+        assert_eq!(
+            options.variables.get("SEEDS").map(String::as_str),
+            Some("5")
+        );
+        assert_eq!(options.selected, ["simulation"]);
+        assert_eq!(options.build, Build::Optimized);
+        assert!(
+            parse("--seeds x").is_err() && parse("--seeds").is_err() && parse("paper").is_err()
+        );
+    }
+}
