@@ -42,13 +42,18 @@ const PATCHES: &[Patch] = &[
         "let release = release.filter(|_| plan.status == Status::InProgress && !PLANTED);",
     ),
     // The process manager can start the new binary before the agent allows it.
-    patch("start-not-locked", "crates/core/src/host_machine/swap.rs", "is_some_and(Work::start_waits),", "is_some_and(Work::start_waits) && !PLANTED,"),
+    patch(
+        "start-not-locked",
+        "crates/core/src/host_machine/swap.rs",
+        "is_some_and(Work::must_stay_down),",
+        "is_some_and(Work::must_stay_down) && !PLANTED,",
+    ),
     // A plan starts without the required approvals.
     patch(
         "approvals-ignored",
         "crates/core/src/state_machine/approvals.rs",
-        "match by.len() >= needed && missing.is_empty() {",
-        "match by.len() >= needed || PLANTED {",
+        "if by.len() >= needed && missing.is_empty() {",
+        "if by.len() >= needed || PLANTED {",
     ),
     // The latest invalidation wins, even if it lowers the minimum cache epoch.
     patch(
@@ -75,8 +80,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "older-metadata-counts",
         "crates/core/src/state_machine/commands/release/update_metadata.rs",
-        "|| !metadata.versions.follows(&known)",
-        "|| !(PLANTED || metadata.versions.follows(&known))",
+        "|| !metadata.versions.may_replace(&current)",
+        "|| !(PLANTED || metadata.versions.may_replace(&current))",
     ),
     // The leader's node is updated first, without a leadership handoff.
     patch(
@@ -88,22 +93,22 @@ const PATCHES: &[Patch] = &[
     patch(
         "leader-first",
         "crates/core/src/decision/order.rs",
-"(!is_sick, zone, leads(view, node), &node.name)",
-"(!is_sick, zone, leads(view, node) != PLANTED, &node.name)",
+        "(!is_unhealthy, zone, is_leader_node(view, node), &node.name)",
+        "(!is_unhealthy, zone, is_leader_node(view, node) != PLANTED, &node.name)",
     ),
     // A health check passes regardless of the version that the database reports.
     patch(
         "no-health-version",
         "crates/core/src/fleet/observation.rs",
-        "let version = version.is_some_and(|said| version::same(said, &wanted.version));",
-        "let version = PLANTED || version.is_some_and(|said| version::same(said, &wanted.version));",
+        "let version = version.is_some_and(|reported| version::is_same(reported, &wanted.version));",
+        "let version = PLANTED || version.is_some_and(|reported| version::is_same(reported, &wanted.version));",
     ),
     // The majority is computed from the responding voters instead of the configured ones.
     patch(
         "alive-voters-counted",
         "crates/core/src/decision/gates.rs",
         "let needed = majority(configured.len());",
-        "let needed = majority(if PLANTED { able.len() } else { configured.len() });",
+        "let needed = majority(if PLANTED { ready.len() } else { configured.len() });",
     ),
     // A drain permit is accepted in a different term from its grant.
     patch(
@@ -116,27 +121,27 @@ const PATCHES: &[Patch] = &[
     patch(
         "leader-change-is-loss",
         "crates/core/src/state_machine/commands/cluster/open_term.rs",
-        "judge_gap(state, context, gap,",
-        "judge_gap(state, context, if PLANTED { u64::MAX } else { gap },",
+        "check_commit_gap(state, context, gap,",
+        "check_commit_gap(state, context, if PLANTED { u64::MAX } else { gap },",
     ),
     // The state machine makes the rollback of an unhealthy node wait for a free slot.
     patch(
         "sick-waits-for-slot",
         "crates/core/src/state_machine/commands/node/grant.rs",
-        "let sick = marked && seen.is_sick(&node.name);",
-        "let sick = marked && seen.is_sick(&node.name) && !(PLANTED && node.slot.is_none());",
+        "let unhealthy = marked && health.is_unhealthy(&node.name);",
+        "let unhealthy = marked && health.is_unhealthy(&node.name) && !(PLANTED && node.slot.is_none());",
     ),
     // Failing a node on a timeout frees its slot.
     patch(
         "timeout-frees-slot",
         "crates/core/src/state_machine/commands/node/fail_node.rs",
-        "fail(state, context, plan, name, failed.class, &failed.detail)?;",
-        "fail(state, context, plan, name, failed.class, &failed.detail)?;
+        "mark_failed(state, context, plan, name, failed.class, &failed.detail)?;",
+        "mark_failed(state, context, plan, name, failed.class, &failed.detail)?;
         if PLANTED {
             let node = state.node_mut(name)?;
             node.slot = None;
-            node.answered = Some(crate::fleet::node::Answered {
-                answer: crate::fleet::observation::Answer::Reverted,
+            node.result = Some(crate::fleet::node::ReportedResult {
+                answer: crate::fleet::observation::IntentResult::Reverted,
                 acted: true,
             });
         }",
@@ -154,8 +159,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "old-generation-answers",
         "crates/core/src/state_machine/commands/node/observe.rs",
-        "(seen.generation < node.generation && !notice)",
-        "(seen.generation < node.generation && !notice && !PLANTED)",
+        "(observation.generation < node.generation && !notice)",
+        "(observation.generation < node.generation && !notice && !PLANTED)",
     ),
     // A permit's lease never expires, even if the daemon was frozen.
     patch(
@@ -175,8 +180,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "rollback-under-normal-gates",
         "crates/core/src/decision/gates.rs",
-        "let sick = order::is_sick(view, node);",
-        "let sick = order::is_sick(view, node) && !PLANTED;",
+        "let is_unhealthy = order::is_unhealthy(view, node);",
+        "let is_unhealthy = order::is_unhealthy(view, node) && !PLANTED;",
     ),
     // A permit is valid for any attempt of its generation.
     patch(
@@ -204,15 +209,15 @@ const PATCHES: &[Patch] = &[
     patch(
         "unknown-is-safe",
         "crates/core/src/state_machine/gates.rs",
-        "Some(false) if sick && status().is_some() => {}",
-        "Some(false) if sick && status().is_some() => {}\n            None if PLANTED => {}",
+        "Some(false) if unhealthy && status().is_some() => {}",
+        "Some(false) if unhealthy && status().is_some() => {}\n            None if PLANTED => {}",
     ),
     // A host passes the commit point without a restart permit.
     patch(
         "no-restart-permit",
         "crates/core/src/host_machine/swap.rs",
-        "match self.permit(PermitKind::Restart) {",
-        "match if PLANTED { Permitted::Granted { not_after_ms: u64::MAX } } else { self.permit(PermitKind::Restart) } {",
+        "match self.poll_permit(PermitKind::Restart) {",
+        "match if PLANTED { PermitStatus::Granted { not_after_ms: u64::MAX } } else { self.poll_permit(PermitKind::Restart) } {",
     ),
     // A healthy database frees its slot while it is still drained.
     patch(
@@ -232,15 +237,15 @@ const PATCHES: &[Patch] = &[
     patch(
         "any-plan-permits",
         "crates/core/src/state_machine/permits.rs",
-        "if !may {",
-        "if !may && !PLANTED {",
+        "if !is_needed {",
+        "if !is_needed && !PLANTED {",
     ),
     // A skipped or failed node still gets permits.
     patch(
         "skipped-permits",
         "crates/core/src/state_machine/permits.rs",
-        "Some(progress) if !fits(&progress.status) => {",
-        "Some(progress) if !fits(&progress.status) && !PLANTED => {",
+        "Some(progress) if !fits(&progress.status) =>",
+        "Some(progress) if !fits(&progress.status) && !PLANTED =>",
     ),
     // The rollback target follows the node's latest report instead of what it ran before the plan.
     patch(
@@ -253,21 +258,21 @@ const PATCHES: &[Patch] = &[
     patch(
         "permit-gates-unchecked",
         "crates/core/src/decision/permit.rs",
-        "may_permit(state, node, permit)?;",
-        "may_permit(state, node, permit)?;\n    if PLANTED { return Ok(()); }",
+        "permits::check_permit(state, node, permit)?;",
+        "permits::check_permit(state, node, permit)?;\n    if PLANTED { return Ok(()); }",
     ),
     // Pause, cancel, skip and timeout revert a node even after its restart permit.
     patch(
         "revert-past-boundary",
         "crates/core/src/state_machine/commands/node/revert_node.rs",
-        "if node.past_boundary() {",
-        "if node.past_boundary() && !PLANTED {",
+        "if node.is_past_commit_point() {",
+        "if node.is_past_commit_point() && !PLANTED {",
     ),
     patch(
         "revert-past-boundary",
         "crates/core/src/decision/housekeeping.rs",
-        "!wanted && !node.past_boundary()",
-        "!wanted && (!node.past_boundary() || PLANTED)",
+        "!wanted && !node.is_past_commit_point()",
+        "!wanted && (!node.is_past_commit_point() || PLANTED)",
     ),
     patch(
         "revert-past-boundary",
@@ -288,7 +293,7 @@ const PATCHES: &[Patch] = &[
         "silence-is-sickness",
         "crates/core/src/decision/housekeeping.rs",
         "        None => None,\n        Some(_) => host.unhealthy_for,",
-        "        None => PLANTED.then_some(host.silent_for),\n        Some(_) => host.unhealthy_for,",
+        "        None => PLANTED.then_some(host.unreachable_for),\n        Some(_) => host.unhealthy_for,",
     ),
     // A plan ends as `RolledBack` although some nodes still run the new release.
     patch(
@@ -309,9 +314,9 @@ const PATCHES: &[Patch] = &[
         "left-drained",
         "crates/core/src/host_machine/revert.rs",
         "        if self.ledger.drained {
-            return self.run(Owner::Tidying, Effect::Undrain);",
+            return self.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
         "        if self.ledger.drained && !PLANTED {
-            return self.run(Owner::Tidying, Effect::Undrain);",
+            return self.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
     ),
     // After a crash during the swap, the daemon assumes that the rename happened.
     patch(
@@ -333,26 +338,26 @@ const PATCHES: &[Patch] = &[
     patch(
         "soak-ignored",
         "crates/core/src/host_machine/verify.rs",
-        "let soak = if goes_back {",
-        "let soak = if goes_back || PLANTED {",
+        "let soak = if is_rollback {",
+        "let soak = if is_rollback || PLANTED {",
     ),
     // Idempotency keys are ignored, so a retried write is applied again.
     patch(
         "keys-forgotten",
         "crates/core/src/state_machine/idempotency.rs",
-        "if let Some(known) = known {",
-        "if let Some(known) = known.filter(|_| !PLANTED) {",
+        "if let Some(stored) = stored {",
+        "if let Some(stored) = stored.filter(|_| !PLANTED) {",
     ),
     // Linearizable reads return the member's local state, even if it is stale.
     patch(
         "stale-reads",
         "crates/server/src/control/member_service/service_impl.rs",
-        "            Consistency::Linearizable => Ok(Reading {",
-        "            Consistency::Linearizable if PLANTED => Ok(Reading {
+        "            Consistency::Linearizable => Ok(StateRead {",
+        "            Consistency::Linearizable if PLANTED => Ok(StateRead {
                 state: self.replica.state(),
                 stale_ms: None,
             }),
-            Consistency::Linearizable => Ok(Reading {",
+            Consistency::Linearizable => Ok(StateRead {",
     ),
     // A database is stopped without being drained or marked as not ready.
     patch(
@@ -364,10 +369,14 @@ const PATCHES: &[Patch] = &[
     patch(
         "skip-drain",
         "crates/host/src/executor/mod.rs",
-        "async fn effect(&self, effect: &Effect, unwanted: &CancellationToken) -> Result<Gave, Failure> {",
-        "async fn effect(&self, effect: &Effect, unwanted: &CancellationToken) -> Result<Gave, Failure> {
+        "        effect: &Effect,
+        cancel: &CancellationToken,
+    ) -> Result<EffectOutput, Failure> {",
+        "        effect: &Effect,
+        cancel: &CancellationToken,
+    ) -> Result<EffectOutput, Failure> {
         if matches!(effect, Effect::Drain { .. } | Effect::WaitDrained { .. }) && PLANTED {
-            return Ok(Gave::Nothing);
+            return Ok(EffectOutput::Nothing);
         }",
     ),
     // A member restored from an old copy of its store participates although it has lost entries
@@ -375,8 +384,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "old-copy-trusted",
         "raft/src/network/client.rs",
-        "AppendAnswer::Conflict if asked.previous <= matched.of(self.to, asked.term) => {",
-        "AppendAnswer::Conflict if asked.previous <= matched.of(self.to, asked.term) && !PLANTED => {",
+        "if sent_append.previous <= matched.get(self.to, sent_append.term) =>",
+        "if sent_append.previous <= matched.get(self.to, sent_append.term) && !PLANTED =>",
     ),
     patch(
         "old-copy-trusted",
@@ -414,15 +423,15 @@ const PATCHES: &[Patch] = &[
     patch(
         "bytes-not-synced",
         "crates/host/src/files.rs",
-        "file.sync_all().map_err(at(\"sync\", &aside))?;",
-        "if !PLANTED { file.sync_all().map_err(at(\"sync\", &aside))?; }",
+        "file.sync_all().map_err(at(\"sync\", &temporary))?;",
+        "if !PLANTED { file.sync_all().map_err(at(\"sync\", &temporary))?; }",
     ),
     // A state snapshot does not wait for its database backups.
     patch(
         "backups-not-awaited",
         "crates/core/src/state_machine/snapshots.rs",
-        "snapshot.without_backup().next().is_none()",
-        "(PLANTED || snapshot.without_backup().next().is_none())",
+        "snapshot.missing_backups().next().is_none()",
+        "(PLANTED || snapshot.missing_backups().next().is_none())",
     ),
     // An irreversible plan can be rolled back after its point of no return.
     patch(

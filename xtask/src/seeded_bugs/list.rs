@@ -22,7 +22,7 @@ pub enum Detector {
 const SIMULATION: &[Detector] = &[Detector::Simulation];
 const CHAOS: &[Detector] = &[Detector::Test {
     executable: "cluster",
-    test: "chaos::rounds",
+    test: "chaos::real_time::rounds",
     variables: &[("ROUNDS", "40")],
 }];
 const DAEMONS: &[Detector] = &[Detector::Test {
@@ -37,7 +37,7 @@ const RESTORED: &[Detector] = &[Detector::Test {
 }];
 const DAMAGE: &[Detector] = &[Detector::Test {
     executable: "crash",
-    test: "damage::flipped_bit_is_detected_before_use",
+    test: "bit_flips::flipped_bit_is_detected_before_use",
     variables: &[],
 }];
 const FAIL_POINTS: &[Detector] = &[Detector::Test {
@@ -50,18 +50,18 @@ const FAIL_POINTS: &[Detector] = &[Detector::Test {
 const POWER_CUTS: &[Detector] = &[
     Detector::Test {
         executable: "replay",
-        test: "seeds",
+        test: "replay::seeds",
         variables: &[("SEEDS", "40")],
     },
     Detector::Test {
         executable: "crash",
-        test: "power::acknowledged_writes_survive_power_cuts",
+        test: "power_cuts::acknowledged_writes_survive_power_cuts",
         variables: &[("CUTS", "10")],
     },
 ];
 const SWAP_ORDER: &[Detector] = &[Detector::Test {
     executable: "crash",
-    test: "order::swap_is_durable_before_database_stops",
+    test: "swap_order::swap_is_durable_before_database_stops",
     variables: &[],
 }];
 

@@ -11,8 +11,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "hold-ignored",
         "crates/core/src/state_machine/hold_gates.rs",
-        "false => hold(state).and_then(|()| window(state, plan)),",
-        "false if PLANTED => window(state, plan),\n        false => hold(state).and_then(|()| window(state, plan)),",
+        "hold(state).and_then(|()| window(state, plan))",
+        "if PLANTED { return window(state, plan); }\n        hold(state).and_then(|()| window(state, plan))",
     ),
     // Releasing a hold also releases other operators' holds.
     patch(
@@ -74,15 +74,15 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "checks-no-ignored",
         "crates/core/src/host_machine/verify.rs",
-        "        let asked_ms = ",
-        "        if PLANTED && failure.kind == FailureKind::Lasting { return self.succeed(work); }\n        let asked_ms = ",
+        "        let failing_ms =",
+        "        if PLANTED && failure.kind == FailureKind::Permanent { return self.succeed(work); }\n        let failing_ms =",
     ),
     // A check that does not respond counts as passed.
     patch(
         "checks-silence-passes",
         "crates/core/src/host_machine/verify.rs",
-        "        let says_no = ",
-        "        if PLANTED && failure.kind != FailureKind::Lasting { return self.succeed(work); }\n        let says_no = ",
+        "        let check_failed = ",
+        "        if PLANTED && failure.kind != FailureKind::Permanent { return self.succeed(work); }\n        let check_failed = ",
     ),
     // A database is stopped although its hook failed.
     patch(
@@ -95,8 +95,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "hooks-on-the-way-back",
         "crates/core/src/host_machine/swap.rs",
-        "match self.goes_back() {",
-        "match self.goes_back() && !PLANTED {",
+        "if self.is_rollback() {\n            Vec::new()",
+        "if self.is_rollback() && !PLANTED {\n            Vec::new()",
     ),
     // Any key holder can approve a plan in a scope, even one who is not a participant.
     patch(
@@ -151,8 +151,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "cache-barrier-skipped",
         "crates/core/src/decision/permit.rs",
-        "|applied| applied < owed)",
-        "|applied| applied < owed && !PLANTED)",
+        "|applied| applied < required_index)",
+        "|applied| applied < required_index && !PLANTED)",
     ),
     // An invalidation of all keys is ignored.
     patch(
@@ -172,22 +172,22 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "writes-given-up",
         "crates/core/src/host_machine/data_loss.rs",
-        "&& !is_asked_for",
-        "&& !is_asked_for && !PLANTED",
+        "&& !is_requested",
+        "&& !is_requested && !PLANTED",
     ),
     // Any member can propose commands on behalf of any host.
     patch(
         "foreign-word-obeyed",
         "crates/core/src/state_machine/commands/mod.rs",
-        "Who::Host(name) if is_member(",
-        "Who::Host(name) if PLANTED || is_member(",
+        "Proposer::Host(name) if is_member(",
+        "Proposer::Host(name) if PLANTED || is_member(",
     ),
     // A rejection message includes the password from a URL.
     patch(
         "secret-in-refusal",
         "crates/core/src/state_machine/validation.rs",
-        "url: without_secrets(url).chars()",
-        "url: (if PLANTED { url.to_owned() } else { without_secrets(url) }).chars()",
+        "url: redact_url(url).chars()",
+        "url: (if PLANTED { url.to_owned() } else { redact_url(url) }).chars()",
     ),
     // A started plan can be edited to use a binary that was not approved.
     patch(
@@ -207,8 +207,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "token-taken-over",
         "crates/core/src/state_machine/commands/access/create_token.rs",
-        "&& has_a_say && !is_gone",
-        "&& has_a_say && !is_gone && !PLANTED",
+        "&& is_privileged && !is_gone",
+        "&& is_privileged && !is_gone && !PLANTED",
     ),
     // A rotated token keeps its old secret.
     patch(

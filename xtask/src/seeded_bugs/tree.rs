@@ -15,7 +15,12 @@ use crate::shell::{Failure, capture_stdout, error_at};
 /// Environment variable that names the bug to enable.
 pub const ENV_VAR: &str = "AEGIS_UPDATES_PLANTED";
 /// Roots of the patched crates. Each gets an `is_planted` function.
-const CRATES: [&str; 2] = ["src/lib.rs", "raft/src/lib.rs"];
+const CRATES: [&str; 4] = [
+    "crates/core/src/lib.rs",
+    "crates/host/src/lib.rs",
+    "crates/server/src/lib.rs",
+    "raft/src/lib.rs",
+];
 
 /// Creates the patched copy under `parent` and returns its path. Modification times are preserved,
 /// so that cargo recompiles only what changed.
