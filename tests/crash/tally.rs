@@ -43,6 +43,7 @@ impl Tally {
     /// Prints the summary line, and panics if there was a violation.
     pub fn finish(self) {
         println!("{self}");
+        assert!(self.runs > 0, "{}: nothing was run", self.suite);
         assert!(
             self.violations.is_empty(),
             "{}: {:#?}",

@@ -1,7 +1,7 @@
 //! Prints how many tests passed, failed, were skipped or were ignored in each suite.
 //!
-//! The counts come from nextest's JUnit report and test listing. They are informational: nextest's
-//! exit status decides whether the run passed.
+//! The counts come from nextest's JUnit report and test listing. In CI, a test that skipped itself
+//! fails the run, unless its reason is in `ALLOWED_SKIPS`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,18 +13,18 @@ use serde_json::Value;
 use crate::shell::{Failure, capture_stdout, error_at};
 
 /// Suites that always get a row, even with no tests, so that a missing suite is noticed.
-const SUITES: [&str; 11] = [
-    "library",
-    "raft",
-    "simulation",
-    "cluster",
-    "e2e",
-    "crash",
-    "fuzz",
-    "threats",
-    "tidy",
-    "golden",
-    "compat",
+const SUITES: [&str; 13] = ["unit", "raft", "simulation", "cluster", "api", "host", "e2e", "crash", "fuzz", "compat", "interfaces", "library", "docs"];
+
+/// A skip is allowed in CI if its reason contains one of these.
+const ALLOWED_SKIPS: [&str; 6] = [
+    // Installing these packages starts a server, and Prometheus would take the database's port.
+    "needs nginx",
+    "needs prometheus",
+    "needs promtool",
+    // These depend on the machine's privileges and file system, not on a package.
+    "needs root",
+    "leave to",
+    "counts no inodes",
 ];
 
 /// The JUnit file that nextest writes for the profile in use.
@@ -76,6 +76,26 @@ impl Report {
         print!("{}", table(&counts));
         Ok(())
     }
+
+    /// Fails if a test skipped itself for a reason that is not allowed.
+    pub fn check_skips(&self) -> Result<(), Failure> {
+        let junit = fs::read_to_string(&self.path).map_err(error_at(self.path.display()))?;
+        match &unexpected_skips(&junit)[..] {
+            [] => Ok(()),
+            skips => Err(Failure(format!("these tests must not skip in CI:\n{}", skips.join("\n")))),
+        }
+    }
+}
+
+fn unexpected_skips(junit: &str) -> Vec<String> {
+    let mut skips = Vec::new();
+    for case in junit.split("<testcase ").skip(1) {
+        let name = attribute(case, "name").unwrap_or_default();
+        let is_allowed = |reason: &&str| ALLOWED_SKIPS.iter().any(|allowed| reason.contains(allowed));
+        let reasons = skip_reasons(case).filter(|reason| !is_allowed(reason));
+        skips.extend(reasons.map(|reason| format!("{name}: {reason}")));
+    }
+    skips
 }
 
 fn count_run(junit: &str, counts: &mut Counts) {
@@ -86,7 +106,7 @@ fn count_run(junit: &str, counts: &mut Counts) {
         let count = counts.entry(suite_name(binary).to_owned()).or_default();
         if case.contains("<failure") || case.contains("<error") {
             count.failed += 1;
-        } else if is_skipped(case) {
+        } else if skip_reasons(case).next().is_some() {
             count.skipped += 1;
         } else {
             count.passed += 1;
@@ -99,14 +119,12 @@ fn attribute<'a>(element: &'a str, name: &str) -> Option<&'a str> {
     value.split_once('"').map(|(value, _)| value)
 }
 
-/// Returns true if the test printed `skipped: ` at the start of a line. An XML tag or libtest's
+/// Returns what the test printed after `skipped: ` at the start of a line. An XML tag or libtest's
 /// `test NAME ... ` prefix may precede it.
-fn is_skipped(case: &str) -> bool {
-    let begins = |text: &str| text.trim_start().starts_with("skipped: ");
-    let lines = case.lines().flat_map(|line| line.rsplit('>').next());
-    lines
-        .into_iter()
-        .any(|line| begins(line) || line.split(" ... ").nth(1).is_some_and(begins))
+fn skip_reasons(case: &str) -> impl Iterator<Item = &str> {
+    let texts = case.lines().flat_map(|line| line.split('>'));
+    let texts = texts.filter_map(|text| text.rsplit(" ... ").next());
+    texts.filter_map(|text| text.trim_start().strip_prefix("skipped: "))
 }
 
 fn count_ignored(listed: &Value, counts: &mut Counts) {
@@ -131,12 +149,12 @@ fn count_ignored(listed: &Value, counts: &mut Counts) {
 fn suite_name(binary: &str) -> &str {
     let (package, target) = binary.split_once("::").unwrap_or((binary, ""));
     match package {
-        "aegis-updates" if target.is_empty() || target.contains('/') => "library",
-        "aegis-updates" => target,
-        "aegis-updates-raft" if target == "cluster" => target,
+        "aegis-updates" if !target.is_empty() && !target.contains('/') => target,
+        "aegis-updates-library-tests" => "library",
         "aegis-updates-raft" => "raft",
         "aegis-updates-testbed" => "testbed",
-        other => other,
+        "xtask" => "xtask",
+        _ => "unit",
     }
 }
 
@@ -176,35 +194,35 @@ mod tests {
 
     #[test]
     fn binary_id_maps_to_suite() {
-        assert_eq!(suite_name("aegis-updates"), "library");
-        assert_eq!(suite_name("aegis-updates::bin/aegis-updates"), "library");
+        assert_eq!(suite_name("aegis-updates-core"), "unit");
+        assert_eq!(suite_name("aegis-updates::bin/aegis-updates"), "unit");
         assert_eq!(
             suite_name("aegis-updates::example/reference-node"),
-            "library"
+            "unit"
         );
-        assert_eq!(suite_name("aegis-updates::daemons"), "e2e");
+        assert_eq!(suite_name("aegis-updates::e2e"), "e2e");
         assert_eq!(suite_name("aegis-updates-raft"), "raft");
         assert_eq!(suite_name("aegis-updates-raft::suite"), "raft");
-        assert_eq!(suite_name("aegis-updates-raft::cluster"), "cluster");
+        assert_eq!(suite_name("aegis-updates-library-tests::library"), "library");
         assert_eq!(suite_name("xtask::bin/xtask"), "xtask");
     }
 
     #[test]
     fn junit_cases_are_counted_by_outcome() {
-        let junit = r#"<testsuite name="aegis-updates::tidy" tests="3">
-            <testcase name="a" classname="aegis-updates::tidy" time="0.1"/>
-            <testcase name="b" classname="aegis-updates::tidy" time="0.1">
+        let junit = r#"<testsuite name="aegis-updates::docs" tests="3">
+            <testcase name="a" classname="aegis-updates::docs" time="0.1"/>
+            <testcase name="b" classname="aegis-updates::docs" time="0.1">
                 <failure type="test failure">it said skipped: in the middle of a line</failure>
             </testcase>
-            <testcase name="d" classname="aegis-updates::golden"><system-out>
+            <testcase name="d" classname="aegis-updates::compat"><system-out>
 test d ... skipped: needs /dev/fuse
 ok</system-out></testcase>
-            <testcase name="c" classname="aegis-updates::tidy"><system-err>skipped: needs root
+            <testcase name="c" classname="aegis-updates::docs"><system-err>skipped: needs root
 </system-err></testcase>"#;
         let mut counts = Counts::new();
         count_run(junit, &mut counts);
         assert_eq!(
-            counts["tidy"],
+            counts["docs"],
             Count {
                 passed: 1,
                 failed: 1,
@@ -212,7 +230,8 @@ ok</system-out></testcase>
                 ignored: 0
             }
         );
-        assert_eq!(counts["golden"].skipped, 1);
+        assert_eq!(counts["compat"].skipped, 1);
+        assert_eq!(unexpected_skips(junit), ["d: needs /dev/fuse"]);
     }
 
     #[test]
@@ -229,7 +248,7 @@ ok</system-out></testcase>
     #[test]
     fn table_includes_empty_and_unknown_suites() {
         let mut counts = Counts::new();
-        counts.insert("golden".into(), Count::default());
+        counts.insert("compat".into(), Count::default());
         counts.insert(
             "new".into(),
             Count {
@@ -242,7 +261,7 @@ ok</system-out></testcase>
             .lines()
             .map(|line| line.split_whitespace().collect::<Vec<_>>())
             .collect();
-        assert_eq!(rows[1], ["golden", "0", "0", "0", "0"]);
+        assert_eq!(rows[1], ["compat", "0", "0", "0", "0"]);
         assert_eq!(rows[2], ["new", "2", "0", "0", "0"]);
     }
 }

@@ -20,12 +20,7 @@ pub enum Build {
 
 /// Packages that keep debug assertions and overflow checks in an optimized build. The rest use the
 /// plain release profile, so existing artifacts are reused.
-const CHECKED: [&str; 4] = [
-    "aegis-updates",
-    "aegis-updates-raft",
-    "aegis-updates-testbed",
-    "openraft",
-];
+const CHECKED: [&str; 8] = ["aegis-updates", "aegis-updates-api", "aegis-updates-core", "aegis-updates-host", "aegis-updates-raft", "aegis-updates-server", "aegis-updates-testbed", "openraft"];
 const CHECKS: [&str; 3] = [
     "debug-assertions=true",
     "overflow-checks=true",
@@ -98,21 +93,22 @@ pub enum SeedCount {
 pub fn build_replay(build_env: &BuildEnv, seeds: SeedCount) -> Result<PathBuf, Failure> {
     let mut build = build_env.cargo();
     build
-        .args(["test", "--package", "aegis-updates", "--test", REPLAY])
+        .args(["test", "--package", "aegis-updates", "--test", "cluster"])
         .args(["--features", "testing,replay", "--no-run"])
         .args(["--message-format", "json-render-diagnostics"])
         .arg("--target-dir")
         .arg(build_env.target_directory().join(REPLAY))
         .env("RUSTFLAGS", "--cfg tokio_unstable");
     if seeds == SeedCount::Many {
-        for package in ["aegis-updates", "aegis-updates-raft"] {
+        for package in CHECKED {
             let level = format!("profile.dev.package.{package}.opt-level=1");
             build.args(["--config", &level]);
         }
     }
-    build_and_locate(&mut build, REPLAY)
+    build_and_locate(&mut build, "cluster")
 }
 
+/// The replay build's directory below `target`.
 const REPLAY: &str = "replay";
 
 /// Runs a `cargo test --no-run` command and finds the binary `name` in its JSON output.

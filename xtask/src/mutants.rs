@@ -18,7 +18,7 @@ const DEFAULT_FILES: [&str; 4] = [
 const SEEDS: &str = "60";
 /// Simulation tests to skip. They take longer than all other tests together, and catch the same
 /// mutants as the seeds.
-const SLOW_TESTS: [&str; 2] = ["explorer", "the_same_seed"];
+const SLOW_TESTS: [&str; 2] = ["explorer", "same_seed"];
 
 pub fn execute(files: &[String]) -> Result<(), Failure> {
     if !succeeds(cargo().args(["mutants", "--version"])) {
@@ -29,7 +29,7 @@ pub fn execute(files: &[String]) -> Result<(), Failure> {
     let build_env = setup::build_env()?;
     let directory = build_env.target_directory().join("mutants");
     let mut command = build_env.cargo();
-    command.args(["mutants", "--package", "aegis-updates"]);
+    command.args(["mutants", "--package", "aegis-updates-core", "--test-package", "aegis-updates-core,aegis-updates"]);
     command.args(FEATURES).arg("--output").arg(&directory);
     let default = DEFAULT_FILES.map(str::to_owned);
     for file in if files.is_empty() { &default } else { files } {

@@ -24,6 +24,9 @@ const TEST_TOOLS: [(&str, &str); 5] = [
     ("perl", "perl"),
 ];
 
+/// Tools that only `cargo xtask test` installs, because the browser is large.
+pub const FULL_SUITE_TOOLS: [(&str, &str); 2] = [("age", "age"), ("chromedriver", "chromium-driver")];
+
 fn is_installed(program: &str) -> bool {
     let directories = [
         "/usr/sbin",
@@ -39,14 +42,14 @@ fn is_installed(program: &str) -> bool {
 }
 
 /// Checks what this machine lacks and installs it, if permitted.
-pub fn install_missing() -> Result<(), Failure> {
+pub fn install_missing(more_tools: &[(&str, &'static str)]) -> Result<(), Failure> {
     let machine = Machine {
         cxx: std::env::var_os("CXX").is_some() || succeeds(Command::new("c++").arg("--version")),
         libclang: has_libclang(),
         strace: succeeds(Command::new("strace").arg("--version")),
         faketime: Path::new(FAKETIME).exists(),
         missing_tools: TEST_TOOLS
-            .iter()
+            .iter().chain(more_tools)
             .filter(|(program, _)| !is_installed(program))
             .map(|(_, package)| *package)
             .collect(),

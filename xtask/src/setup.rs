@@ -39,7 +39,7 @@ pub fn build_env() -> Result<BuildEnv, Failure> {
 pub fn build_env_with_checks(
     checks: impl FnOnce(&BuildEnv) -> Result<(), Failure>,
 ) -> Result<BuildEnv, Failure> {
-    packages::install_missing()?;
+    packages::install_missing(&[])?;
     let metadata = Metadata::load()?;
     let library = rocksdb::Library::new(metadata.librocksdb_sys()?)?;
     log(format!("rocksdb: {}", library.directory().display()));

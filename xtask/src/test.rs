@@ -9,7 +9,7 @@ use std::process::Command;
 use crate::executables::{SeedCount, build_replay};
 use crate::setup::{BuildEnv, FEATURES};
 use crate::shell::{Failure, cargo, log, run, succeeds};
-use crate::{counts, real_aegis, setup};
+use crate::{counts, packages, real_aegis, setup};
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
@@ -18,11 +18,13 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         )));
     }
     let is_ci = std::env::var_os("NEXTEST_PROFILE").is_some_and(|profile| profile == "ci");
+    packages::install_missing(&packages::FULL_SUITE_TOOLS)?;
     let build_env = if is_ci {
         setup::build_env_with_checks(check_format)?.with_lints()
     } else {
         setup::build_env_with_checks(check_lints)?
     };
+    check_release_build(&build_env)?;
     let servers = real_aegis::ensure_servers(&build_env)?;
     if !ensure_nextest() {
         log("nextest is unavailable, so there are no timeouts, test groups or counts per suite");
@@ -46,7 +48,8 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         .args(FEATURES));
     // Print the counts even if tests failed. The test failure is still the error that is returned.
     let counted = report.print(&mut list_command(&build_env));
-    outcome.and(counted).and(replay_suite)
+    let skips = if is_ci { report.check_skips() } else { Ok(()) };
+    outcome.and(counted).and(skips).and(replay_suite)
 }
 
 /// Runs the replay suite with a few seeds, including its determinism check. Nextest does not build
@@ -55,7 +58,7 @@ fn replay_suite(build_env: &BuildEnv) -> Result<(), Failure> {
     log("building the replay suite in its own target directory");
     let path = build_replay(build_env, SeedCount::Few)?;
     run(Command::new(path)
-        .arg("--nocapture")
+        .args(["replay::", "--nocapture"])
         .env("SEEDS", "12")
         .current_dir(build_env.workspace()))
 }
@@ -70,12 +73,19 @@ fn check_lints(build_env: &BuildEnv) -> Result<(), Failure> {
         .cargo()
         .args(["clippy", "--workspace", "--all-targets"])
         .args(FEATURES)
-        .args(["--", "-D", "warnings"]))?;
-    // Lint again without the `testing` feature. Only this configuration reveals dead code.
-    run(build_env
-        .cargo()
-        .args(["clippy", "--package", "aegis-updates", "--lib", "--bins"])
         .args(["--", "-D", "warnings"]))
+}
+
+/// Lints the product and builds its API documentation without the `testing` feature, as it is released.
+fn check_release_build(build_env: &BuildEnv) -> Result<(), Failure> {
+    let cargo = || {
+        let mut command = build_env.cargo();
+        // `cargo clippy` sets its own wrapper, and rustdoc needs none.
+        command.env_remove("RUSTC_WORKSPACE_WRAPPER");
+        command
+    };
+    run(cargo().args(["clippy", "--workspace", "--lib", "--bins", "--", "-D", "warnings"]))?;
+    run(cargo().args(["doc", "--workspace", "--no-deps", "--lib"]).env("RUSTDOCFLAGS", "-D warnings"))
 }
 
 fn list_command(build_env: &BuildEnv) -> Command {

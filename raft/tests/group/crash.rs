@@ -23,8 +23,9 @@ const DIR: &str = "RAFT_CRASH_DIR";
 const WRITERS: u64 = 8;
 const ROUNDS: usize = 6;
 
-/// The entry point of the child process. It does nothing when run as a normal test.
+/// The entry point of the child process.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "the body of a process that other tests start"]
 async fn child() {
     let Ok(dir) = std::env::var(DIR) else { return };
     let fatal = Fatal::new(|reason| {
@@ -103,6 +104,7 @@ fn spawn(mut command: Command, dir: &Path) -> Child {
         .args([
             "crash::child",
             "--exact",
+            "--ignored",
             "--nocapture",
             "--test-threads",
             "1",

@@ -142,7 +142,7 @@ pub fn selected_labels(
 fn label_list_matches_the_source() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found: BTreeMap<String, usize> = BTreeMap::new();
-    for file in sources(&root.join("src")).chain(sources(&root.join("raft/src"))) {
+    for file in sources(&root.join("crates")).chain(sources(&root.join("raft/src"))) {
         let text = fs::read_to_string(&file).unwrap();
         for call in text.split("fail_point(\"").skip(1) {
             let label = call.split('"').next().unwrap_or_default();

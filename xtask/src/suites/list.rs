@@ -29,9 +29,9 @@ pub const SUITES: &[Suite] = &[
     suite("simulation", "simulation", "seeds", &[]),
     Suite {
         build_kind: BuildKind::Replay,
-        ..suite("replay", "replay", "seeds", &[("SEEDS", "500")])
+        ..suite("replay", "replay", "replay::seeds", &[("SEEDS", "500")])
     },
-    suite("cluster-chaos", "cluster", "chaos::rounds", &[]),
+    suite("cluster-chaos", "cluster", "chaos::real_time::rounds", &[]),
     suite("e2e", "e2e", "rounds::rounds", &[]),
     suite("namespaces", "e2e", "namespaces::cuts", &[]),
     suite(
