@@ -5,7 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
 /// A latch that trips on the first fatal error and calls a hook. The daemon's hook exits with code
-/// 70. Until then, every store operation fails.
+/// 70 (`EX_SOFTWARE`, an internal error). Between the trip and the exit, every store operation
+/// fails.
 #[derive(Clone)]
 pub struct Fatal(Arc<Inner>);
 

@@ -1,5 +1,8 @@
-//! Tests replacing the certificate authority (CA) of a running cluster. Afterwards, the members
-//! must reject certificates signed with the old CA's key.
+//! Tests replacing (rotating) the certificate authority (CA) of a running cluster. Afterwards, the
+//! members must reject certificates signed with the old CA's key.
+//!
+//! A rotation has three phases. The members trust the new CA, then present certificates from it,
+//! and then drop the old CA.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -64,6 +67,7 @@ async fn ca_replacement_under_writes_rejects_old_certificates() {
     // Three voters and one learner.
     let mut group = Group::of(4).await;
     group.all_vote(3).await;
+    // One impostor claims an unused member ID, and the other claims that of member 2.
     let before = [
         forger(&group, &group.authority, 99).await,
         forger(&group, &group.authority, 2).await,

@@ -1,4 +1,5 @@
-//! Test fixture: a cluster of real Raft members in one process, without agents or databases.
+//! Test fixture: a cluster of real Raft members in one process, without agents or databases. Tests
+//! can join, stop, restart and partition its members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -43,6 +44,7 @@ pub use crate::helpers::{
     CLUSTER, StubHost, TIMING, WAIT_TIMEOUT, admin_call, create_token, eventually,
 };
 
+/// A placeholder for the CA's fingerprint in a new member's identity.
 const SECRET: [u8; 32] = [7; 32];
 
 /// The members that are partitioned off. Every message to or from them is refused.
@@ -81,8 +83,11 @@ pub struct One {
 
 /// The part of a member that survives while its daemon is stopped: its ID, address and directory.
 pub struct Host {
+    /// The number in the node's name, `node-NUMBER`.
     pub number: usize,
+    /// The member ID.
     pub id: u64,
+    /// The address of the peer listener.
     pub peer: String,
     dir: TempDir,
 }
@@ -154,7 +159,7 @@ impl One {
         self.host.keys()
     }
 
-    /// Stops the member and returns its host, from which `Group::again` can restart it.
+    /// Stops the member and returns its host, from which `TestCluster::restart` can start it again.
     pub async fn end(mut self) -> Host {
         let _ = self.stop.send(true);
         self.member_service.replica().member().shutdown().await;
@@ -163,7 +168,8 @@ impl One {
     }
 }
 
-/// A cluster of running members. Methods that take `at` address a member by its index in `members`.
+/// A cluster of running members. Methods that take `index` address a member by its position in
+/// `members`.
 pub struct Group {
     pub members: Vec<One>,
     pub cuts: Arc<Cuts>,
@@ -225,6 +231,7 @@ impl Group {
             peer,
             zone: None,
             key: None,
+            // `watched` means observe-only.
             watched: false,
             settings: Settings {
                 url_allow: vec!["https://".to_owned()],
@@ -247,8 +254,8 @@ impl Group {
         self.join_as(number, &format!("ticket {number}")).await
     }
 
-    /// Like `join`, but derives the join token from `ticket`. Reusing a node name requires a new
-    /// token.
+    /// Like `join`, but derives the join token from `token_seed`. Reusing a node name requires a
+    /// new token.
     pub async fn join_as(&mut self, number: usize, ticket: &str) -> MemberId {
         let secret = Digest::of(ticket.as_bytes());
         let token = Command::CreateToken(CreateToken {
@@ -308,6 +315,7 @@ impl Group {
         self.members.push(one);
     }
 
+    /// Starts a member on `host` without adding it to `members`.
     pub async fn start(&self, host: Host, listener: TcpListener) -> One {
         let (number, id, keys) = (host.number, host.id, host.keys());
         let owner = store::Identity {
@@ -380,7 +388,7 @@ impl Group {
         &self.members[at].member_service
     }
 
-    /// Submits a client's write to the member at index `at`.
+    /// Submits a client's write to the member at `index`.
     pub async fn write_at(&self, at: usize, command: Command) -> Result<Reply, WriteError> {
         self.member_service(at).submit(admin_call(command)).await
     }

@@ -33,6 +33,7 @@ impl Member {
                 refused(format!("member {id} already exists as {known}"))
             };
         }
+        // `true` is `retain`, which has no effect because no voter is removed.
         self.change(
             ChangeMembers::AddNodes(BTreeMap::from([(id, node)])),
             true,
@@ -47,6 +48,7 @@ impl Member {
         if view.voters.contains(&id) && !view.membership_changing {
             return Ok(());
         }
+        // `true` is `retain`, which has no effect because no voter is removed.
         self.change(
             ChangeMembers::AddVoterIds(BTreeSet::from([id])),
             true,
@@ -62,6 +64,7 @@ impl Member {
         if view.learners.contains(&id) && !view.membership_changing {
             return Ok(());
         }
+        // `true` is `retain`, which keeps the voter as a learner.
         self.change(
             ChangeMembers::RemoveVoters(BTreeSet::from([id])),
             true,
@@ -81,10 +84,11 @@ impl Member {
             (false, true) => ChangeMembers::RemoveNodes(gone),
             (false, false) => return Ok(()),
         };
+        // `false` is `retain`, so a voter does not stay on as a learner.
         self.change(change, false, timeout).await
     }
 
-    /// Changes a member's name or address.
+    /// Replaces a member's name, address and pinned key.
     pub async fn set_node(
         &self,
         id: u64,
@@ -94,6 +98,7 @@ impl Member {
         if !self.view().nodes.contains_key(&id) {
             return refused(format!("member {id} does not exist"));
         }
+        // `true` is `retain`, which has no effect because no voter is removed.
         self.change(
             ChangeMembers::SetNodes(BTreeMap::from([(id, node)])),
             true,
@@ -127,6 +132,8 @@ impl Member {
         Ok(())
     }
 
+    /// Commits `change` if this member is the leader and no other change is in progress. If
+    /// `retain` is true, removed voters become learners.
     async fn change(
         &self,
         change: Change,

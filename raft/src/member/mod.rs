@@ -65,6 +65,7 @@ struct MemberInner {
     membership_lock: tokio::sync::Mutex<()>,
     stop: watch::Sender<bool>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
+    /// The open store, or `None` once `shutdown` has started.
     disk: Mutex<Option<Arc<Disk>>>,
 }
 
@@ -134,8 +135,9 @@ impl Member {
         self.0.progress.clone()
     }
 
-    /// Returns the last append that shows that the cluster was making progress. A term's opening
-    /// entry (`Payload::opening`) counts once it is applied. A leader's blank entry never counts.
+    /// Returns the last append that shows that the cluster was making progress. The first
+    /// application entry of a term (`Payload::opening`) counts once it is applied. A leader's blank
+    /// entry never counts.
     pub fn idle_since(&self) -> Option<AppendTime> {
         self.disk().and_then(|disk| disk.idle_since())
     }
@@ -191,8 +193,8 @@ impl Member {
         close(disk).await;
     }
 
-    /// Sends a final progress report. Without it, no peer could detect the loss of the entries
-    /// appended since the previous report.
+    /// Sends a final progress report (see `reports`). Without it, no peer could detect the loss of
+    /// the entries appended since the previous report.
     async fn send_final_report(&self, disk: Arc<Disk>) {
         let reporter = Reporter {
             raft: self.0.raft.clone(),

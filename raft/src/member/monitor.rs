@@ -1,6 +1,8 @@
-//! The background task that watches the Raft core and the store. It publishes `Progress`, raises a
-//! fatal error if the core dies or the disk stalls, and triggers a Raft snapshot when the log grows
-//! large.
+//! The background task that watches the Raft core (openraft's main task) and the store.
+//!
+//! It publishes `Progress`, passes membership changes to the network, and flushes the write-ahead
+//! log (WAL) after entries are applied. It also triggers Raft snapshots, and raises a fatal error
+//! if the core dies or the disk stalls.
 
 use std::sync::Arc;
 use std::time::Duration;

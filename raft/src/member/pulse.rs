@@ -31,7 +31,8 @@ use crate::view::Participation;
 
 /// Delay before the first campaign. The other voters reject it until they have also detected the leader's exit.
 const FIRST_CAMPAIGN_DELAY: Duration = Duration::from_millis(10);
-/// Campaign slots per heartbeat interval. A slot must be long enough for one round trip.
+/// Campaign slots per heartbeat interval. A campaign slot is the time in which one voter may ask
+/// for votes. It must be long enough for one round trip.
 const SLOTS_PER_HEARTBEAT: u64 = 4;
 /// Campaign slots per voter. After the last one, only the randomized election timeout applies.
 const ROUNDS: usize = 4;
@@ -128,13 +129,14 @@ impl ElectionDriver {
             }
             let participating = *self.participation.borrow() == Participation::Full;
             if *turn == me && participating {
+                // `true` starts the election with a pre-vote.
                 let _ = self.raft.trigger().elect(true).await;
             }
             pause = Duration::from_millis(self.timing.heartbeat_ms / SLOTS_PER_HEARTBEAT);
         }
     }
 
-    /// Returns whether a term newer than `lost` starts before `within` elapses.
+    /// Returns whether a term newer than that of `old_leader` starts before `within` elapses.
     async fn wait_for_new_term(&self, old_leader: VoteRecord, within: Duration) -> bool {
         let mut metrics = self.raft.metrics();
         let new_term = async {

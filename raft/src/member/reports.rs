@@ -1,9 +1,9 @@
 //! The task that detects whether this member's store was restored from an old copy.
 //!
-//! Each member sends an increasing *report number* to its peers, which store it. At startup, a
-//! member asks its peers for the highest number that they have from it, and participates in Raft
-//! only if its own store is not behind. `store::reports` explains why this is needed and how the
-//! numbers are stored.
+//! Each member sends an increasing *report number* to its peers. The peers that store it are its
+//! *witnesses*. At startup, a member asks them for the highest number that they have from it. If
+//! its own store has a lower number, the member is *outdated* and does not participate in Raft.
+//! `store::reports` explains why this is needed and how the numbers are stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

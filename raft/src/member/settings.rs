@@ -15,6 +15,8 @@ pub struct PeerSettings {
     pub credentials: Credentials,
     /// Handles requests for paths outside `/raft/`.
     pub handler: Handler,
+    /// Decides whether a member that is not in the membership yet may call the application's
+    /// routes.
     pub joining: JoinFilter,
     /// Allows a peer without a certificate to call `/join`.
     pub anonymous_join: bool,
@@ -77,11 +79,10 @@ pub struct RaftSnapshotPolicy {
     pub entries: u64,
     /// Also build one after this many bytes of log. A large snapshot raises this threshold.
     pub log_bytes: u64,
-    /// The number of entries to keep that the snapshot already includes.
+    /// The number of log entries to keep after they are included in a snapshot.
     ///
-    /// Sending a snapshot does not delay purging. However, the next snapshot is minutes or very
-    /// many entries away, so entries appended during a transfer are still in the log when it
-    /// finishes.
+    /// Sending a snapshot to a follower does not delay log purging. Snapshots are rare, however, so
+    /// the entries appended during a transfer are normally still in the log when it finishes.
     pub keep: u64,
 }
 

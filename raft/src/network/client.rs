@@ -1,5 +1,8 @@
 //! Implements openraft's network traits, which send Raft RPCs to other members. Every call has a
 //! timeout, because a hung call can block the Raft core.
+//!
+//! The RPCs also carry *report numbers*, the counters with which members detect that a peer's store
+//! was restored from an old copy (see `store::reports`).
 
 use std::future::Future;
 use std::io::{Read, Seek, SeekFrom};
@@ -55,6 +58,7 @@ pub(crate) struct Network {
     pub(super) anonymous_join: bool,
     /// The address that this member announces to its peers.
     pub(super) advertised: Option<Arc<str>>,
+    /// Tells when a leader without a quorum must pause replication.
     pub(super) quiet: Arc<QuietPeriods>,
     /// The timeout for a replication request.
     ///
@@ -269,8 +273,9 @@ impl PeerLink {
             AppendResponse::Conflict
                 if sent_append.previous <= matched.get(self.to, sent_append.term) =>
             {
-                // Otherwise the follower acknowledged these entries while this response was in
-                // flight, which is normal.
+                // If the follower had acknowledged `previous` before the request was sent, it has
+                // lost entries. If it did so while the request was in flight, the response is only
+                // stale.
                 if sent_append.previous <= sent_append.matched {
                     let known_report = self
                         .network
@@ -464,8 +469,8 @@ async fn read_chunk(snapshot: &SnapshotFile, offset: u64) -> std::io::Result<Vec
     read.await.map_err(std::io::Error::other)?
 }
 
-/// A newer snapshot may have replaced the file. After this error, openraft retries with the current
-/// snapshot.
+/// Converts a failure to read the snapshot file, which a newer snapshot may have replaced. After
+/// this error, openraft retries with the current snapshot.
 fn unreadable(error: std::io::Error) -> RPCError<Types> {
     RPCError::Network(NetworkError::new(&error))
 }

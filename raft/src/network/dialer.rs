@@ -38,7 +38,8 @@ pub(crate) struct Dialer {
 #[derive(Debug)]
 pub(super) enum CallError {
     NoAddress,
-    /// The request was not sent.
+    /// The request was not sent. `PeerLink::post` also uses this for a response with an error
+    /// status.
     NotSent(String),
     /// The request may have been sent.
     NoResponse(String),
@@ -137,6 +138,8 @@ impl Dialer {
             .unwrap_or_else(|_| Err(timed_out()))
     }
 
+    /// Applies the test's fault for one message, if any. `copy` is the request to resend for a
+    /// duplicate or a reordering, and is `None` for a response.
     async fn inject_fault(
         &self,
         from: u64,

@@ -21,11 +21,13 @@ pub(super) struct DelayEstimator(Option<Sender>);
 #[derive(Debug)]
 struct Sender {
     member: u64,
+    /// The boot IDs of the sender and of this host.
     boots: [String; 2],
     /// The smallest arrival time minus send time, in the previous window and in the current one. It
     /// is the clock offset plus the minimum transit time.
     previous_min_ms: i128,
     current_min_ms: i128,
+    /// The start of the current window, on this host's boot clock.
     since_ms: u64,
 }
 

@@ -179,7 +179,8 @@ impl Network {
         self.dialer.update_membership(configured);
     }
 
-    /// Records an announced address. `own` is true if member `id` announced it itself.
+    /// Records an announced address. `own` is true if member `id` announced it itself, and
+    /// false if another member relayed it.
     pub(crate) fn record_address(&self, id: u64, address: &str, own: bool) {
         self.dialer.record_address(id, address, own);
     }

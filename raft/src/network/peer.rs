@@ -61,6 +61,7 @@ impl PeerClient {
     /// Records a member's address. It applies until the membership has a new address for that
     /// member.
     pub fn set_address(&self, id: u64, address: &str) {
+        // `true` is `first_hand`, so this address replaces an earlier announcement.
         self.dialer.record_address(id, address, true);
     }
 }

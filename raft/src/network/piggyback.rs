@@ -21,7 +21,8 @@ const WAIT_MAX: Duration = Duration::from_millis(1);
 
 type Request = AppendEntriesRequest<Types>;
 
-/// Each of `requests` must start where the previous one ended and carry an equal or higher commit index.
+/// Yields `requests` without the commit-only ones that can be skipped. Each request must start
+/// where the previous one ended and carry an equal or higher commit index.
 pub(super) fn piggybacked(
     requests: impl Stream<Item = Request> + Unpin,
 ) -> impl Stream<Item = Request> {

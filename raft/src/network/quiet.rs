@@ -26,7 +26,9 @@ struct Phases {
 }
 
 impl QuietPeriods {
-    /// `lease` and `phase` must match openraft's configuration, so that heartbeats and replication pause together.
+    /// Enables the quiet periods. `lease` is the leader's lease, and `phase` is the length of one
+    /// quiet or sending period. Both must match openraft's configuration, so that heartbeats and
+    /// replication pause together.
     pub(super) fn configure(
         &self,
         metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,

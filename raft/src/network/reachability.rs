@@ -1,5 +1,6 @@
-//! Logs one message when a peer becomes unreachable and one when it recovers. openraft retries up
-//! to twenty times a second, so its own message for each attempt is filtered out of the log.
+//! Tracks which peers are unreachable and why. It logs one message when a peer becomes unreachable
+//! and one when it recovers. openraft retries up to twenty times a second, so its own message for
+//! each attempt is filtered out of the log.
 
 use std::collections::BTreeMap;
 use std::fmt;

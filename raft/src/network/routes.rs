@@ -1,8 +1,12 @@
 //! Handlers for the Raft requests under `/raft/`. They decode each request and pass it to the Raft
-//! core.
+//! core or the store.
 //!
 //! A member may act only on its own behalf: the vote in a request must name the authenticated
 //! sender.
+//!
+//! Requests also carry a *report number*, a counter that each member increments as it writes and
+//! that its peers store. A peer with a higher number than this member's store shows that the store
+//! was restored from an old copy (see `store::reports`).
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -237,6 +241,7 @@ impl Routes {
         let request: wire::WireVoteRequest = read(body)?;
         check_sender(sender, &request.ballot)?;
         let response = self.raft.pre_vote(request.into()).await;
+        // A pre-vote is not stored, so its response has no report number (0).
         let mut response = wire::WireVoteResponse::new(response.map_err(unavailable)?, 0);
         // Connect back to the candidate before granting a pre-vote. Members send their requests to
         // the leader, so a node that accepts no inbound connections must not be elected.

@@ -26,9 +26,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Some member connections are rarely used. They stay open because a handshake costs more than an
 /// idle socket.
 const MEMBER_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The connection limit, which bounds the sockets that a flood can consume. It is meant for
-/// connections that are still in the handshake or have no certificate. Established member
-/// connections are never closed to make room.
+/// The connection limit, which bounds the sockets that a flood of unauthenticated connections can
+/// consume. Member connections count toward it too, but are never closed to make room.
 const UNAUTHENTICATED_MAX: usize = 1_024;
 /// The delay after a failed `accept`, usually for lack of file descriptors. It prevents a busy
 /// loop.

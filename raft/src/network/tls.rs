@@ -30,6 +30,8 @@ pub(super) struct TlsConfigs {
     pub(super) client_verifier: Arc<dyn ClientCertVerifier>,
 }
 
+/// Returns a member's configurations. If `anonymous_join` is true, the server also accepts clients
+/// without a certificate.
 pub(super) fn member_configs(
     credentials: &Credentials,
     anonymous: bool,

@@ -2,7 +2,11 @@
 //! openraft's types.
 //!
 //! Messages are this crate's own records, encoded as MessagePack with named fields. Daemons of
-//! different versions therefore stay compatible when openraft's types change.
+//! different versions therefore stay compatible when openraft's types change. On the wire, a vote
+//! is called a "ballot" and a Raft snapshot an "image".
+//!
+//! A *report number* is a counter that each member sends to its peers, so that they can detect if
+//! its store was restored from an old copy (see `store::reports`).
 
 use std::collections::BTreeMap;
 
@@ -27,8 +31,8 @@ pub(super) const SNAPSHOT_CHUNK: &str = "/raft/v1/image/chunk";
 pub(super) const SNAPSHOT_INSTALL: &str = "/raft/v1/image/install";
 pub(super) const READ_INDEX: &str = "/raft/v1/read-index";
 pub(super) const REPORT: &str = "/raft/v1/report";
-/// A header on every request. It holds the receiver's highest report number that the sender has
-/// stored (see `store::reports`).
+/// A header on every request. It holds the highest report number that the sender has stored for the
+/// receiver.
 pub(super) const KNOWN_REPORT_HEADER: &str = "x-heard";
 /// The only path that a peer without a certificate may call.
 pub const JOIN: &str = "/join";
@@ -131,7 +135,8 @@ pub(super) struct ReportRequest {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReportResponse {
-    /// The requester's highest report number that the responder had before this request.
+    /// The highest report number that the responder had stored for the requester before this
+    /// request.
     pub(crate) number: u64,
     /// False if the responder's own store is outdated, in which case the response does not count
     /// toward a majority.

@@ -1,5 +1,5 @@
 //! The state shared by the log store, the state machine and the snapshot code: the database, the
-//! WAL thread, and in-memory copies of frequently read values.
+//! thread that syncs its write-ahead log (WAL), and in-memory copies of frequently read values.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -154,6 +154,7 @@ impl Disk {
             .clone()
     }
 
+    /// Makes a newly applied index and `member_id_max` visible to other tasks.
     pub(super) fn publish(&self, applied: &AppliedRow) {
         self.member_id_max
             .store(applied.member_id_max, Ordering::Release);
@@ -172,11 +173,13 @@ impl Disk {
         self.member_id_max.load(Ordering::Acquire)
     }
 
+    /// Returns the last append that shows that the cluster was making progress.
     pub(crate) fn idle_since(&self) -> Option<AppendTime> {
         let applied = *self.applied.borrow();
         self.append_times().idle_since(applied).cloned()
     }
 
+    /// Returns the append from `idle_since`, followed by up to two later elections.
     pub(crate) fn quorum_evidence(&self) -> Vec<AppendTime> {
         let applied = *self.applied.borrow();
         self.append_times().quorum_evidence(applied)
@@ -232,6 +235,7 @@ impl Disk {
     /// Stops the threads that use the database. Later writes do not become durable.
     pub(crate) fn close(&self) {
         self.wal.close();
+        // `true` waits until RocksDB's background work has stopped.
         self.database.raw().cancel_all_background_work(true);
     }
 
@@ -243,6 +247,7 @@ impl Disk {
 }
 
 fn last_entry(database: &Database) -> io::Result<Option<LogId>> {
+    // `true` reads backwards, so the first row is the last entry.
     let mut rows = database.rows(LOG, &index_key(0), &index_key(u64::MAX), true)?;
     let Some(row) = rows.next() else {
         return Ok(None);

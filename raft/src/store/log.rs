@@ -1,11 +1,12 @@
 //! Implements openraft's `RaftLogStorage`, which stores the log and the vote.
 //!
-//! Writes are made in the order in which openraft issues them, and none is acknowledged before it
-//! is synced. The commit index is not stored: after a restart the state machine knows what it
-//! applied, and the leader supplies the rest.
+//! Writes are made in the order in which openraft issues them. Votes and appended entries are
+//! acknowledged only after they are synced. The commit index is not stored: after a restart the
+//! state machine knows what it applied, and the leader supplies the rest.
 //!
 //! The store also records when recent entries were appended (`AppendTimes`), so that a new leader
-//! can measure how long the cluster was unavailable.
+//! can measure how long the cluster was unavailable. A leader starts its term with openraft's
+//! *blank entry*, followed by the application's *opening entry*, which reports that outage.
 
 use std::fmt::Debug;
 use std::io;

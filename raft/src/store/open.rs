@@ -26,13 +26,15 @@ use crate::types::LogIdRecord;
 
 /// The newest stored format that this build reads.
 const FORMAT: u32 = 2;
-/// The number that a new store gets. Builds of cluster version 1 write stored format 2 under this
-/// number and reject any higher one, so it stays until `raise_format`.
+/// The format number that a new store gets. Daemons of cluster version 1 already write the layout
+/// of format 2, but label it 1 and reject any higher number. A store therefore keeps this number
+/// until `raise_format` is called.
 const INITIAL_FORMAT: u32 = 1;
 /// The format number is also kept in a plain file, because an older version may be unable to open a
 /// newer database at all.
 const FORMAT_FILE: &str = "format";
 pub(super) const DATABASE: &str = "db";
+/// The directory of the Raft snapshots, which stored names call "images".
 const SNAPSHOT_DIR: &str = "images";
 
 /// An open store that has not been passed to `Member::start` yet.

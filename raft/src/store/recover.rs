@@ -60,6 +60,7 @@ impl Store {
     /// left that has it.
     pub fn newest_membership(&self) -> io::Result<Membership> {
         let disk = &self.disk;
+        // `true` reads the log backwards, newest entry first.
         for row in disk
             .database
             .rows(LOG, &index_key(0), &index_key(u64::MAX), true)?

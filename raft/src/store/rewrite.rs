@@ -28,7 +28,7 @@ pub fn rewrite_state(
     if read_format_file(dir)?.is_none() {
         return Ok(());
     }
-    // Every failure is also returned as an error, so the switch needs no handler.
+    // Every failure is also returned as an error, so the fatal hook has nothing to do.
     let fatal = Fatal::new(|_| {});
     forget_append_times(dir, fatal.clone()).map_err(|error| unreadable(dir, error))?;
     let store = Store::open(dir, identity, Presence::MustExist, fatal)?;
@@ -41,6 +41,7 @@ pub fn rewrite_state(
 /// Deletes the row with the times of the newest appends, whose layout depends on the format. The
 /// row is optional: without it, the next leader does not report how long the cluster was down.
 fn forget_append_times(dir: &Path, fatal: Fatal) -> io::Result<()> {
+    // `false`: do not create a missing database.
     let db = columns::open(&dir.join(DATABASE), false).map_err(io::Error::other)?;
     let database = Database::new(db, fatal);
     let mut batch = WriteBatch::default();

@@ -1,5 +1,6 @@
 //! Implements openraft's `RaftStateMachine`. It applies entries to the in-memory application and
-//! writes the changed rows atomically with `last_applied`. openraft calls it from one task.
+//! writes the changed rows atomically with `last_applied`. It also starts building and installing
+//! Raft snapshots. openraft calls it from one task.
 //!
 //! During a burst of entries only the journal (the application's audit log) is written immediately,
 //! because the next entries are likely to change the same state rows again. A member that crashes
@@ -75,7 +76,8 @@ impl AppliedRow {
 }
 
 impl AppliedRow {
-    /// Returns a snapshot's row for storing over `before`, without lowering `member_id_max`.
+    /// Returns the row to store when a snapshot with this row replaces `before`. It keeps the
+    /// higher `member_id_max`.
     pub(super) fn installed_over(self, before: &Self) -> Self {
         let member_id_max = self.member_id_max.max(before.member_id_max);
         Self {

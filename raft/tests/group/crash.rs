@@ -30,6 +30,7 @@ async fn child() {
     let Ok(dir) = std::env::var(DIR) else { return };
     let fatal = Fatal::new(|reason| {
         println!("fatal {reason}");
+        // The daemon uses the same exit code for a fatal error.
         std::process::exit(70);
     });
     let (member, register) = start(Path::new(&dir), fatal).await;

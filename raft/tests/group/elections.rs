@@ -70,6 +70,7 @@ async fn released_transfer_flag_overrides_the_leader_lease() {
 
     // Member 1 holds the leader's quorum lease, and member 3 holds a follower's lease.
     for voter in [1, 3] {
+        // The last argument is the `leadership_transfer` flag.
         assert!(!request_vote(&hosts[1], voter, term, false).await);
         assert!(request_vote(&hosts[1], voter, term, true).await);
     }
@@ -113,6 +114,7 @@ async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transf
         leadership_transfer,
     });
     let request = Request::post("/raft/v1/vote")
+        // Every Raft request needs this header. Its value 0 makes no claim about the voter's store.
         .header("x-heard", 0)
         .body(Bytes::from(body.unwrap()));
     let client = candidate.member.peer_client();

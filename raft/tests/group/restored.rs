@@ -75,7 +75,8 @@ async fn shut_down(hosts: &[&Host]) {
 }
 
 /// Restores member 3 from a copy that predates a write which member 2 missed. If member 3 could
-/// vote, the two could elect a leader without that write.
+/// vote, the two could elect a leader without that write. `running` is whether member 3 runs while
+/// it is copied.
 async fn assert_restored_copy_is_outdated(running: bool) {
     let mut world = TestCluster::new();
     let [first, second, mut third] = <[Host; 3]>::try_from(world.form(3).await).ok().unwrap();
@@ -139,7 +140,8 @@ async fn two_restored_members_do_not_elect_each_other() {
     shut_down(&[&first, &second, &third]).await;
 }
 
-/// Makes progress reports fail while the flag is set.
+/// Makes progress reports fail while the flag is set. Members send these reports so that their
+/// peers can recognize an old copy.
 struct ReportBlocker(AtomicBool);
 
 impl Faults for ReportBlocker {

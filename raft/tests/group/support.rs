@@ -45,7 +45,8 @@ pub struct KvState {
     pub restores: usize,
 }
 
-/// The test application. A payload `key=value` sets a key, and the key `panic` makes it panic.
+/// The test application. A payload `key=value` sets a key, and the key `panic` makes it panic. The
+/// stored value includes the `=`.
 #[derive(Clone, Default)]
 pub struct KvApplication(pub Arc<Mutex<KvState>>);
 

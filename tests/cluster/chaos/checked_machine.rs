@@ -1,5 +1,12 @@
-//! Wraps the real state machine to check invariants as entries are applied. The members' state
-//! digests are compared (I14), and each entry is checked once, when the first member applies it.
+//! Wraps the real state machine to check invariants as entries are applied. Each entry is checked
+//! once, when the first member applies it.
+//!
+//! Violations are labelled with their numbers from `docs/internals/invariants.md`:
+//!
+//! - I8: a node's generation, which numbers the orders given to its host, never decreases.
+//! - I10: a finished plan's status matches the state of its nodes.
+//! - I14: all members have the same state digest at the same log index.
+//! - I22: a quorum loss is recorded only after a real outage.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -35,6 +42,8 @@ pub struct CheckedMachine {
     pub published: Arc<PublishedState>,
     pub me: MemberId,
     pub checker: Arc<LogChecker>,
+    /// Whether the first `restore`, at startup, has run. Each later one installs a Raft snapshot,
+    /// which is counted as "image".
     pub restored: bool,
 }
 
@@ -50,10 +59,11 @@ pub struct LogChecker {
 #[derive(Default)]
 struct CheckerState {
     digests: BTreeMap<u64, Digest>,
+    /// The highest log index that has been checked.
     newest: u64,
     commit_gaps: CommitGaps,
     generations: BTreeMap<NodeName, Generation>,
-    /// The state that the trace rules derive from the journal.
+    /// The state that the shared rules in `rules` derive from the journal (the audit log).
     standing: JournalState,
     violations: Vec<String>,
 }

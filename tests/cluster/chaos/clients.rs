@@ -1,5 +1,5 @@
-//! Simulated clients that read, write tokens and control plans as operators do. Each sends one
-//! request at a time to a random member and records the response in the history.
+//! Simulated clients that read, write tokens and control plans (rolling updates) as operators do.
+//! Each sends one request at a time to a random member and records the response in the history.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +36,7 @@ pub struct Client {
     pub pause: (u64, u64),
     /// The number of tokens written so far, which makes their names unique.
     pub tokens_written: u64,
+    /// Distinguishes this client's token names from those of other clients.
     pub number: u64,
 }
 
@@ -51,6 +52,7 @@ impl Client {
                 Some(state) if drawn < self.plan_command_percent => {
                     self.send_plan_command(&Arc::clone(state)).await
                 }
+                // A further 15% of the requests write a token, and the rest are reads.
                 _ if drawn < self.plan_command_percent + 15 => self.write_token().await,
                 _ => known = self.read().await.or(known),
             }
@@ -65,6 +67,7 @@ impl Client {
         });
         let state = read.await?.ok()?.state;
         self.cluster.history.record_read(began_ns, &state);
+        // Digests are expensive, so check one state in four. ID 0 stands for a client.
         if state.head.applied.is_multiple_of(4) {
             self.cluster.checker.compare(MemberId(0), &state);
         }
@@ -134,10 +137,12 @@ impl Client {
             strategy: self.cluster.config.strategy.clone(),
             data: Default::default(),
         };
+        // The plan has no ID yet, so 0 is a placeholder.
         self.submit_plan_command(PlanId(0), "create", Command::CreatePlan(spec))
             .await;
     }
 
+    /// Picks a command for a paused plan. `percentile` is a random number from 0 to 99.
     fn command_for_paused(
         &mut self,
         plan: &Plan,
@@ -167,6 +172,8 @@ impl Client {
         }
     }
 
+    /// Picks a command for a running plan, or usually none. `percentile` is a random number from 0
+    /// to 99.
     fn command_for_running(&mut self, plan: &Plan, drawn: u64) -> Option<(&'static str, Command)> {
         let id = plan.id;
         match drawn {

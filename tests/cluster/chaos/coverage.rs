@@ -1,4 +1,5 @@
-//! Counts what the rounds covered, by name: faults, operator commands and plan outcomes.
+//! Counts what the chaos rounds covered, by name: faults, operator commands and plan outcomes. It
+//! also checks the counts against `FAULTS`, which gives each fault's minimum per 100 rounds.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +20,7 @@ impl Coverage {
     }
 
     /// Formats the minimum fault counts for this many rounds, for the results table of `cargo xtask
-    /// nets`.
+    /// suites`.
     pub fn format_minimums(rounds: u64) -> String {
         let each = FAULTS
             .iter()

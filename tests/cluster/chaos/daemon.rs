@@ -1,5 +1,6 @@
 //! Assembles one daemon for a chaos round: the Raft member, the leader's loops and the host driver.
-//! The `member` module decides how the daemon is run, frozen and killed.
+//! The driver carries out updates on its host and records its progress in a local file, the
+//! *ledger*. The `member` module decides how the daemon is run, frozen and killed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -44,6 +45,7 @@ pub struct MemberHost {
     pub address: SocketAddr,
     pub dir: TempDir,
     pub credentials: Credentials,
+    /// The CA with its private key. Only the founder starts with it.
     pub authority: Option<Authority>,
 }
 

@@ -1,5 +1,6 @@
-//! Injects random faults into the members, the network and the databases while plans run. The
-//! injector that starts a fault also ends it, at the latest when the round's fault phase is over.
+//! Injects random faults into the members, the network and the databases while plans (rolling
+//! updates) run. The injector that starts a fault in a member or the network also ends it, at the
+//! latest when the round's fault phase is over. Database and download faults expire by time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -112,7 +113,8 @@ impl FaultInjector {
         };
         self.with_daemon(&name, Life::freeze);
         self.cluster.coverage.count(platform::STILL);
-        // Sometimes freeze for longer than a permit's lease.
+        // Sometimes freeze for longer than a restart permit (the leader's permission to restart a
+        // database) is valid.
         let (least, most) = if self.random.percent(25) {
             (4_200, 7_000)
         } else {
@@ -177,6 +179,7 @@ impl FaultInjector {
 
     async fn transfer(&mut self) {
         let to = self.cluster.pick_member();
+        // The command is never sent. It only provides an administrator's identity.
         let actor = admin_call(Command::PausePlan(PausePlan {
             plan: aegis_updates_core::base::ids::PlanId(0),
         }))
@@ -211,6 +214,7 @@ impl FaultInjector {
         });
     }
 
+    /// Makes release downloads fail for a while.
     fn take_origin_down(&mut self) {
         let lasts = self.random.between(500, 3_000);
         self.cluster.coverage.count("origin_down");
@@ -231,7 +235,7 @@ pub async fn supervise(world: Arc<ChaosCluster>) {
     }
 }
 
-/// Kills a running daemon, awaits `dead`, and starts the daemon again.
+/// Kills a running daemon, awaits `downtime`, and starts the daemon again.
 pub async fn restart(world: &Arc<ChaosCluster>, name: &NodeName, dead: impl Future<Output = ()>) {
     let taken = {
         let mut seats = world.members.lock().unwrap();

@@ -1,5 +1,5 @@
 //! Records the clients' requests, with their times and responses. At the end of a round, the
-//! history is checked for lost writes (I12) and linearizability (I13).
+//! history is checked for lost writes (invariant I12) and linearizability (invariant I13).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

@@ -73,6 +73,8 @@ impl Client {
         answer
     }
 
+    /// Sends one write to a random member, with `key` as its idempotency key. A missing response
+    /// counts as an unknown outcome.
     pub async fn write(
         &self,
         key: Option<&str>,

@@ -70,7 +70,7 @@ impl Life {
     }
 
     /// Simulates `SIGKILL`: every task is dropped at its current await, without a graceful shutdown
-    /// or a leadership handoff.
+    /// or a leadership transfer.
     pub async fn kill(self) {
         self.dying.store(true, Ordering::SeqCst);
         self.thaw();

@@ -44,8 +44,8 @@ impl FaultInjector {
         // Always finish the join. An admitted member without a daemon would be a permanent fault.
         self.cluster.clone().join().await;
         self.cluster.coverage.count("join");
-        // Likewise, an outdated member no longer participates, so it must be removed even after the
-        // fault phase.
+        // An outdated member (one whose store is older than what it acknowledged) no longer
+        // participates, so it must be removed even after the fault phase.
         let outdated = match backup {
             Some((backup, at)) => {
                 sleep_until(at + BACKUP_AGE_MIN).await;
@@ -57,6 +57,7 @@ impl FaultInjector {
         // plan depends on the member.
         let mut over = None;
         while outdated || !self.is_over() {
+            // The command is never sent. It only provides an administrator's identity.
             let actor = admin_call(Command::CloseMembership(CloseMembership { done: true })).actor;
             let (target, named) = (self.cluster.pick_member(), leaving.clone());
             let removed = self.cluster.call(&target, async move |member_service| {
@@ -100,6 +101,7 @@ impl FaultInjector {
         let states = self.cluster.states();
         let newest = states.iter().max_by_key(|(_, state)| state.head.applied);
         let Some((_, state)) = newest else { return };
+        // This client only submits the commands below, so its other settings are unused.
         let operator = Client {
             cluster: self.cluster.clone(),
             random: self.cluster.random(),

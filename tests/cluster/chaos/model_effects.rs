@@ -1,5 +1,9 @@
-//! Implements the agent's actions (`HostEffects`) on a model host. Each action has a random delay
-//! before and after its effect, so a daemon can be killed on either side of it.
+//! Implements the agent's actions (`HostEffects`), such as drain, stop, swap and start, on a model
+//! host. Each action has a random delay before and after its effect, so a daemon can be killed on
+//! either side of it.
+//!
+//! The module also answers health probes, and saves the *ledger*, the agent's record of its
+//! progress, to a real file.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -236,6 +240,8 @@ fn apply_effect(hosts: &mut Hosts, name: &NodeName, act: &Effect) -> Result<Effe
     }
 }
 
+/// Installs the prepared binary, unless the leader's permit for the restart expired at
+/// `not_after_ms`.
 fn swap(
     hosts: &mut Hosts,
     name: &NodeName,

@@ -1,8 +1,15 @@
 //! Models of the database hosts, shared by all daemons of a chaos round.
 //!
 //! The databases keep running whatever happens to the daemons, and a model supervisor restarts any
-//! that crash. The models know what really happened on each host, so I2, I5, I7 and I8 are checked
-//! here.
+//! that crash. A host's *ledger* is its agent's saved record of progress, and a *generation*
+//! numbers the orders that the host receives.
+//!
+//! The models know what really happened on each host, so these invariants are checked here:
+//!
+//! - I2: plans take at most `max_unavailable` databases out of service.
+//! - I5: only verified binaries are started.
+//! - I7: a host runs one action at a time, and never one for an older generation.
+//! - I8: a swap or stop is not repeated within a generation, except for an allowed retry.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -33,6 +40,7 @@ pub struct Hosts {
     pub all: BTreeMap<NodeName, TrackedHost>,
     /// The strategy's `max_unavailable`, which all plans of a round share.
     pub allowed: usize,
+    /// Release downloads fail until this time.
     pub origin_down_until_ms: u64,
     pub violations: Vec<String>,
 }
@@ -41,8 +49,10 @@ pub struct Hosts {
 pub struct TrackedHost {
     pub host: Host,
     switch: Option<ReadinessSwitch>,
+    /// When the database process will exit, if it is due to.
     pub ends_at_ms: Option<u64>,
     restart_at_ms: Option<u64>,
+    /// When the database was last healthy.
     alive_ms: u64,
     healthy_at_last_probe: bool,
     /// Whether the database was healthy at the last probe before the current action started. The
@@ -53,9 +63,10 @@ pub struct TrackedHost {
     was_stopped: bool,
     /// The number of the action in progress.
     acting: Option<u64>,
+    /// The highest generation for which an action has started.
     newest_acting: Generation,
     /// From the last saved ledger: the newest generation, and whether the host is in isolated
-    /// recovery.
+    /// recovery (rolling back without contact with the cluster).
     ledger: (Generation, bool),
     swaps: BTreeMap<(Generation, Digest), u32>,
     stops: BTreeMap<Generation, u32>,
@@ -63,9 +74,9 @@ pub struct TrackedHost {
     is_removed: bool,
     /// Whether the member was restored from an older copy and no longer participates.
     is_outdated: bool,
-    /// Set while the ledger is a restored copy, and true once the daemon has loaded it. Such a
-    /// ledger may drain the node for an update that finished long ago, which must not be attributed
-    /// to a plan.
+    /// `Some` while the ledger is a restored copy: `Some(false)` until the daemon has loaded it,
+    /// and then `Some(true)`. Such a ledger may drain the node for an update that finished long
+    /// ago, which must not be attributed to a plan.
     restored_ledger: Option<bool>,
 }
 

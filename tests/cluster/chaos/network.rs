@@ -48,6 +48,8 @@ impl FaultyNetwork {
         }
     }
 
+    /// Blocks each `(from, to)` direction. If `refuses` is true, messages fail immediately instead
+    /// of being dropped.
     pub fn cut(&self, directions: BTreeSet<(u64, u64)>, refuses: bool) {
         if !refuses && platform::cut(&directions) {
             return;

@@ -14,7 +14,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::support::WAIT_TIMEOUT;
 
-/// Every kind of fault, with the minimum number of occurrences per 100 rounds of a long run.
+/// Every kind of fault, with the minimum number of occurrences per 100 rounds of a long run. "cut"
+/// is a partition, "image" a Raft snapshot installation, and "put_back" a restore from a backup.
 pub const FAULTS: &[(&str, u64)] = &[
     ("kill", 50),
     ("freeze", 50),
@@ -34,7 +35,7 @@ pub const FAULTS: &[(&str, u64)] = &[
     ("database_dies", 10),
 ];
 
-/// The name under which `Life::freeze` is counted.
+/// The name under which freezing a daemon is counted.
 pub const STILL: &str = "freeze";
 
 /// The delay between attempts to bind a port that a killed daemon still holds.
@@ -78,8 +79,10 @@ pub fn heal() {}
 /// whole store here.
 pub struct Copied;
 
+/// Copies the part of a store that is not in its directory, which is nothing here.
 pub fn copy(_: &Path) -> Copied {
     Copied
 }
 
+/// Restores the result of `copy`.
 pub fn put_back(_: Copied) {}

@@ -1,5 +1,8 @@
-//! Runs one chaos round: forms a cluster, runs plans while injecting faults, stops the faults,
-//! waits for the cluster to settle, and checks the recorded history.
+//! Runs one chaos round: forms a cluster, runs plans (rolling updates) while injecting faults,
+//! stops the faults, waits for the cluster to settle, and checks the recorded history.
+//!
+//! A cluster that does not settle violates invariant I11, and members with different states at one
+//! log index violate I14.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,6 +119,7 @@ fn clients(
         let client = Client {
             cluster: cluster.clone(),
             random: random.split(),
+            // Client 0 acts as the main operator, and the others mostly read.
             plan_command_percent: if number == 0 { 40 } else { 3 },
             pause: cluster.config.pause_ms,
             tokens_written: 0,
@@ -215,8 +219,8 @@ async fn unsettled_reason(cluster: &Arc<ChaosCluster>) -> Option<String> {
         let nodes: Vec<_> = state.nodes.values().collect();
         return Some(format!("{left_out}: {nodes:?}"));
     }
-    // No member is added while a node holds a slot, which a paused plan can do indefinitely. Ignore
-    // members that are still waiting to be added.
+    // No member is added while a node holds a slot (the right to be unavailable for an update),
+    // which a paused plan can do indefinitely. Ignore members that are still waiting to be added.
     let slot_held = state.nodes.values().any(|node| node.slot.is_some());
     let mut states = cluster.states();
     states.retain(|(_, state)| !slot_held || state.head.applied > 0);

@@ -20,6 +20,7 @@ use super::model_hosts::Hosts;
 pub struct RoundConfig {
     pub members: usize,
     pub strategy: Strategy,
+    /// How long the quorum may be lost before the cluster records a quorum loss.
     pub grace_ms: u64,
     /// Disables faults, to show that a round without them is an ordinary rolling update.
     pub calm: bool,

@@ -1,5 +1,5 @@
-//! The database's column families and key encodings. The values are documented in the modules that
-//! write them.
+//! The database's column families and key encodings, and the function that opens it. The values are
+//! documented in the modules that write them.
 
 #[cfg(not(feature = "replay"))]
 mod tuned;
@@ -26,6 +26,7 @@ pub(super) mod key {
     pub(in crate::store) const VOTE: &[u8] = b"vote";
     pub(in crate::store) const PURGED: &[u8] = b"purged";
     pub(in crate::store) const APPLIED: &[u8] = b"applied";
+    /// The current Raft snapshot, which stored names call an "image".
     pub(in crate::store) const SNAPSHOT: &[u8] = b"image";
     pub(in crate::store) const INSTALLING: &[u8] = b"installing";
     pub(in crate::store) const APPENDED: &[u8] = b"appended";

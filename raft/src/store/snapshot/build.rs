@@ -1,5 +1,5 @@
 //! Builds a Raft snapshot from a point-in-time view of the database, while entries continue to be
-//! applied.
+//! applied, and then makes it the current snapshot. Fail point labels call a snapshot an "image".
 
 use std::fs::{self, File};
 use std::io;

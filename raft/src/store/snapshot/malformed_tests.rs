@@ -27,10 +27,12 @@ fn malformed_snapshot_is_rejected_before_installation() {
         std::fs::read(path).unwrap()
     };
     let mut newer = valid.clone();
+    // The format number follows the eight bytes of magic.
     newer[8] = 2;
     let mut longer = valid.clone();
     longer.push(0);
     let mut unknown = valid.clone();
+    // The trailer is an end tag and an eight-byte row count. Replace the tag with an unknown one.
     let end = unknown.len() - 9;
     unknown[end] = 9;
     let shorter = valid[..valid.len() - 1].to_vec();

@@ -1,5 +1,6 @@
 //! Receives a Raft snapshot in chunks and writes it to a file, which `install` then applies. Each
-//! chunk identifies its snapshot by checksum, so an interrupted transfer can resume.
+//! chunk identifies its snapshot by checksum, so an interrupted transfer can resume. Fail point
+//! labels call a snapshot an "image".
 
 use std::fmt;
 use std::fs::{self, File};

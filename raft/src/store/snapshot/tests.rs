@@ -1,5 +1,6 @@
 //! Tests for building, transferring and installing Raft snapshots, including a crash during
-//! installation.
+//! installation, and for pruning the journal (the audit log). Stored names call a snapshot an
+//! "image".
 
 use std::fs;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -98,6 +99,7 @@ fn reopen(fixture: Fixture) -> Fixture {
     open(dir)
 }
 
+/// Returns a new store that has applied one entry, `row INDEX`, for each index in `entries`.
 pub(super) async fn filled(entries: std::ops::Range<u64>) -> Fixture {
     let mut fixture = open(TempDir::new().unwrap());
     let entries = entries.map(|index| {
@@ -236,6 +238,7 @@ async fn corrupt_snapshot_is_fatal_and_not_installed() {
 }
 
 #[tokio::test]
+// The sender's rows include `REJECTED_KEY`.
 async fn snapshot_rejected_by_the_application_changes_nothing() {
     let mut sender = filled(600..700).await;
     let mut receiver = reopen(filled(1_000..1_010).await);

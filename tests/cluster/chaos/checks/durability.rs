@@ -1,5 +1,5 @@
-//! Checks write durability (I12). An acknowledged write must be present and a write reported as not
-//! written must be absent. A write with an unknown outcome may be either.
+//! Checks write durability (invariant I12). An acknowledged write must be present and a write
+//! reported as not written must be absent. A write with an unknown outcome may be either.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
-//! Checks that plan operations are linearizable across members (I13), using only what the clients
-//! observed.
+//! Checks that operations on plans (rolling updates) are linearizable across members, using only
+//! what the clients observed. This is invariant I13.
 //!
-//! This is Wing and Gong's search with Lowe's cache of visited configurations ("Testing for
-//! linearizability", 2017). Linearizability is a local property, so each plan is checked
+//! The algorithm is Wing and Gong's search with Lowe's cache of visited configurations ("Testing
+//! for linearizability", 2017). Linearizability is a local property, so each plan is checked
 //! separately. A plan's automatic transitions may happen at any time between two operations.
 
 use std::collections::BTreeSet;
@@ -23,7 +23,8 @@ pub enum OpKind {
         event: &'static str,
         revision: Option<u64>,
     },
-    /// The plan moved from `Pending` to `InProgress`, at the same revision.
+    /// The plan moved from `Pending` to `InProgress`, at the same revision. If `known` is false,
+    /// the outcome is unknown.
     Executed {
         known: bool,
     },
@@ -53,6 +54,7 @@ struct Model {
     statuses: BTreeSet<&'static str>,
 }
 
+/// `None` before the plan is created.
 type ModelState = Option<Model>;
 
 /// Events that only operators cause.
@@ -166,6 +168,7 @@ fn controlled(state: &ModelState, event: &str, revision: Option<u64>) -> Vec<Mod
     states
 }
 
+/// Returns the statuses that `event` can lead to. The event "node" is a retry or skip of one node.
 fn next_statuses(status: &'static str, event: &str) -> Vec<&'static str> {
     match (event, status) {
         ("pause", "InProgress" | "RollingBack") => vec!["Paused"],
