@@ -6,11 +6,13 @@
 //! - `decision::decide` reads that state on the leader, and returns the next command to propose.
 //! - `host_machine::advance` reads it on each host, and returns what to do on that machine.
 //!
-//! The remaining modules define the values that they work on. `dry_run` runs all three together to preview a plan.
+//! The remaining modules define the values that they work on. `dry_run` runs all three together to
+//! preview a plan.
 //!
-//! Nothing here reads a clock, draws random numbers, performs I/O or iterates over an unordered map, and this crate's
-//! `clippy.toml` enforces that. Members therefore reach the same state from the same log, a new leader needs no
-//! recovery code, and the simulation can replay any run from its seed.
+//! Nothing here reads a clock, draws random numbers, performs I/O or iterates over an unordered
+//! map, and this crate's `clippy.toml` enforces that. Members therefore reach the same state from
+//! the same log, a new leader needs no recovery code, and the simulation can replay any run from
+//! its seed.
 
 pub mod access;
 pub mod base;

@@ -1,4 +1,4 @@
-//! Scopes: named groups of nodes that are rolled independently, each with its own approvers and
+//! Scopes: named groups of nodes that are updated independently, each with its own approvers and
 //! rollback preference.
 
 use std::collections::BTreeSet;

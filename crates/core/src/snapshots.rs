@@ -3,7 +3,11 @@
 //!
 //! While a write fence blocks changes, each member hashes its own state and signs the digest. The
 //! snapshot is committed when a majority agrees. This module defines the types, and
-//! `machine::snapshots` implements the protocol.
+//! `state_machine::snapshots` implements the protocol.
+//!
+//! The *identity epoch* is a counter that increases when the members, the administrators or the
+//! trusted repository change. `run_ms` is the replicated clock for deadlines, which nearly stops
+//! while the cluster has no quorum.
 
 use std::collections::BTreeMap;
 
@@ -82,7 +86,7 @@ impl Signed {
     }
 }
 
-/// Returns the text that a member signs. `records` is the digest of its state.
+/// Returns the text that a member signs. `state_digest` is the digest of its state.
 pub fn statement(cluster: &str, snapshot: SnapshotId, epoch: u64, records: &Digest) -> String {
     format!(
         "aegis-updates: I hold these records\ncluster {cluster}\nsnapshot {snapshot}\nepoch {epoch}\nsha256 {records}\n"

@@ -1,5 +1,8 @@
 //! Crash injection for tests. A fail point is a labeled location around a durable write, at which a
-//! test can have the process killed. Without the `testing` feature, fail points compile to nothing.
+//! test can have the process killed or inspect its files. Without the `testing` feature, fail
+//! points compile to nothing.
+//!
+//! The feature also lets tests make Raft snapshots more frequent.
 
 #[cfg(not(feature = "testing"))]
 #[inline]
@@ -65,6 +68,7 @@ mod armed {
         }
     }
 
+    /// Returns the number of entries between Raft snapshots, if a test has set one.
     pub fn raft_snapshot_every() -> Option<u64> {
         std::env::var(RAFT_SNAPSHOT_EVERY_ENV).ok()?.parse().ok()
     }
@@ -89,6 +93,8 @@ mod armed {
         found.into_iter().collect()
     }
 
+    /// Returns the trigger file's path. Returns `None` if none is set or this process is the
+    /// supervisor.
     fn file() -> Option<PathBuf> {
         let supervisor = std::env::args().nth(1).as_deref() == Some(SUPERVISOR);
         let named = std::env::var_os(FAIL_POINT_ENV).map(PathBuf::from);

@@ -34,6 +34,7 @@ pub struct TrustedCertificates(Arc<PinnedVerifier>);
 #[derive(Debug)]
 struct PinnedVerifier {
     certificates: Vec<CertificateDer<'static>>,
+    /// Validates certificate chains. `None` if no root certificate is usable.
     chains: Option<Arc<WebPkiServerVerifier>>,
     /// The name to verify instead of the host in the URL.
     name: Option<ServerName<'static>>,

@@ -27,7 +27,7 @@ pub enum Role {
 pub enum Principal {
     /// The holder of an API token.
     Token { id: String, role: Role },
-    /// A user of a host's local control socket. `person` is the user's login name, if the kernel
+    /// A user of a host's local control socket. `login` is the user's login name, if the kernel
     /// reports it.
     Host {
         member: MemberId,

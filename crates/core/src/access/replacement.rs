@@ -1,5 +1,8 @@
 //! Replacement of an administrator by the approvers. Each approver signs on their own machine, so
 //! the outgoing administrator does not take part.
+//!
+//! The *identity epoch* is a counter that increases when the members, the administrators or the
+//! trusted repository change.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -19,8 +22,9 @@ pub struct Replacement {
     pub wall_ms: u64,
 }
 
-/// Returns the text that an approver signs. `replaced` is the number of earlier replacements, so a
-/// signature becomes invalid once any replacement is submitted.
+/// Returns the text that an approver signs. `earlier_replacements` counts the replacements so far,
+/// so a signature becomes invalid once another is submitted. `at_epoch` is the requested identity
+/// epoch, if there is one.
 pub fn statement(
     cluster: &str,
     old: &str,

@@ -13,13 +13,13 @@ const JOIN_PREFIX: &str = "auj_";
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
-/// A join token. It tells a new host which member to contact, which CA to expect and which secret
-/// to present.
+/// A join token, called a ticket here to distinguish it from its stored record. It tells a new host
+/// which member to contact, which CA to expect and which secret to present.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinTicket {
     pub secret: Digest,
     pub ca_fingerprint: Digest,
-    /// The SHA-256 of a root of the cluster's release repository, if it has one.
+    /// The SHA-256 of the root metadata of the cluster's release repository, if it has one.
     pub releases: Option<Digest>,
     /// The Raft listener of an existing member: `host:port`.
     pub peer: String,

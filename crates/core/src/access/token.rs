@@ -7,6 +7,7 @@ use super::principal::Role;
 use crate::base::base64::Base64;
 use crate::base::digest::Digest;
 
+/// The stored record of an API token or a join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     pub id: String,
@@ -31,6 +32,7 @@ pub struct TokenEvent {
     pub wall_ms: u64,
 }
 
+/// What a token lets its holder do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Permission {

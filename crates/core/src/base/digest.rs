@@ -1,5 +1,5 @@
-//! A SHA-256 digest and its text form, 64 lowercase hexadecimal digits. Hashing of files is in
-//! `agent`.
+//! A SHA-256 digest and its text form, 64 lowercase hexadecimal digits. The host crate hashes
+//! files.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,6 +20,7 @@ impl Digest {
         Self(bytes)
     }
 
+    /// Computes the SHA-256 of `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self(Sha256::digest(bytes).into())
     }

@@ -15,7 +15,9 @@ pub enum Class {
     DrainFailed,
     FlushFailed,
     ApplyFailed,
+    /// The database's process could not be stopped or started.
     LauncherActivationFailed,
+    /// The database did not become or stay healthy on the new binary.
     HealthGateFailed,
     RejoinFailed,
     Unreachable,

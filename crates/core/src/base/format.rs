@@ -1,7 +1,7 @@
 //! The format number in stored JSON documents.
 //!
 //! A build that read a newer document would drop the fields it does not know and write the rest
-//! back. Every reader therefore calls [`check`] before it parses. A document without a number is in
+//! back. Every reader therefore calls `check` before it parses. A document without a number is in
 //! format 1 or 2. See `docs/compatibility.md`.
 
 use serde::{Deserialize, Serialize};

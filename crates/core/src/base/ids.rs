@@ -1,5 +1,5 @@
-//! Identifiers of nodes, members, plans and state snapshots. A name is validated once, when it is
-//! parsed.
+//! Identifiers of nodes, members, plans and state snapshots, and the `Generation` that orders the
+//! work assigned to a node. A name is validated once, when it is parsed.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -1,9 +1,10 @@
-//! The system's limits and timeouts, with the reason for each value. Some are defaults that an
-//! operator can change, and the rest are fixed.
+//! The system's limits and timeouts. Some are defaults that an operator can change, and the rest
+//! are fixed.
 //!
 //! A *grant* is the leader's decision to disrupt a node. A *permit* is a short lease that the
 //! node's host must then obtain before each disruptive step. *Run time* is the replicated clock
-//! that deadlines use.
+//! that deadlines use. The *identity epoch* increases when the members, the administrators or the
+//! trusted repository change.
 
 use super::duration::Millis;
 
@@ -17,7 +18,7 @@ pub const RUN_STEP_MAX: Millis = Millis(2_000);
 pub const TICK_INTERVAL: Millis = Millis(1_000);
 /// The leader grants only if a majority acknowledged it within this time.
 pub const QUORUM_ACK_AGE_MAX: Millis = Millis(1_000);
-/// An older health sample counts as unknown.
+/// A health sample older than this counts as unknown.
 pub const HEALTH_AGE_MAX: Millis = Millis(3_000);
 /// A drain permit is rejected if its grant is older than this. The leader then grants again with
 /// new samples.
@@ -36,13 +37,14 @@ pub const RECONNECT_GRACE: Millis = Millis(15_000);
 pub const QUORUM_LOSS_GRACE: Millis = Millis(10_000);
 /// Default time for an operator to intervene before a loss of quorum rolls back every node.
 pub const ROLLBACK_NOTICE: Millis = Millis(10_000);
-/// The maximum age of the health probe on which a host bases the rollback of an unhealthy node.
+/// The maximum age of the health probe on which a host bases a disruptive step.
 pub const PROBE_AGE_MAX: Millis = Millis(1_000);
 /// Default for how long a plan waits for an unreachable host. A reboot takes three to five minutes.
 pub const UNREACHABLE_AFTER: Millis = Millis(300_000);
 /// Attempts at a leadership transfer. Three distinguish a slow voter from one that cannot take
 /// over.
 pub const HANDOFF_TRIES_MAX: u32 = 3;
+/// The most plans that may be created but not yet started.
 pub const PENDING_PLANS_MAX: usize = 5;
 /// The number of edits stored in a plan. The journal has all of them.
 pub const EDITS_KEPT: usize = 10;
@@ -66,6 +68,7 @@ pub const ADMIN_UNDO_WINDOW: Millis = Millis::seconds(7 * 86_400);
 /// Default number of identity epochs between automatic state snapshots. A snapshot takes
 /// milliseconds and lets old state be pruned.
 pub const SNAPSHOT_EVERY: u64 = 100;
+/// The most proposed state snapshots that may wait to start.
 pub const SNAPSHOTS_WAITING_MAX: usize = 10;
 /// The number of state snapshots retained. Each one proves the history before it, so older ones add
 /// nothing.
@@ -75,7 +78,8 @@ pub const SNAPSHOTS_KEPT: usize = 20;
 pub const ROLLBACK_WINDOW: Millis = Millis::seconds(7 * 86_400);
 /// The number of newest plans that are retained regardless of their age.
 pub const PLANS_KEPT: usize = 20;
-/// The most plans retained for `ROLLBACK_WINDOW`. Hosts keep the previous binaries of far fewer.
+/// The most plans retained for `ROLLBACK_WINDOW`. Hosts keep previous binaries for far fewer plans,
+/// so a higher limit would not help.
 pub const RECENT_PLANS_KEPT: usize = 50;
 /// A state snapshot is taken automatically after this many plans, so that memory use stays bounded
 /// even if no operator takes one.
@@ -92,6 +96,7 @@ pub const REQUEST_KEYS_MAX: usize = 10_000;
 /// day.
 pub const REQUEST_KEYS_PER_PRINCIPAL_MAX: usize = 2_000;
 pub const REQUEST_KEY_LENGTH_MAX: usize = 255;
+/// How long an idempotency key is stored.
 pub const REQUEST_KEY_TTL: Millis = Millis::seconds(86_400);
 pub const REASON_LENGTH_MAX: usize = 1_000;
 /// A release repository's metadata must fit in one log entry. This is enough for a thousand
@@ -111,5 +116,6 @@ pub const CLOCK_SKEW_MAX: Millis = Millis(10_000);
 /// How long a database stop waits for members that have not applied a cache invalidation. This is a
 /// third of `PERMIT_WAIT`.
 pub const CACHE_BARRIER_MAX: Millis = Millis::seconds(10);
-/// The number of uploaded releases recorded in the cluster state. Hosts keep the files of fewer.
+/// The number of uploaded releases recorded in the cluster state. Hosts keep the files of fewer
+/// uploads than this.
 pub const UPLOADS_MAX: u64 = 16;

@@ -26,6 +26,7 @@ mod tests {
 
     /// Encodes `depth` nested arrays: `[[[…]]]`.
     fn nested(depth: usize) -> Vec<u8> {
+        // 0x91 starts an array of one element, and 0xc0 is nil.
         let mut bytes = vec![0x91; depth];
         bytes.push(0xc0);
         bytes

@@ -61,8 +61,8 @@ impl<K, V> Map<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// Returns, in key order, every row that may differ from `copy`. Shared groups are skipped, and
-    /// swapping the two maps skips the same rows.
+    /// Returns, in key order, every row that may differ from `copy`. Groups that both maps share
+    /// are skipped, so `copy.unshared_rows(self)` skips the same rows.
     pub fn unshared<'a>(&'a self, copy: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
         let mut other_groups = copy.0.iter();
         self.0

@@ -1,9 +1,13 @@
-//! Builds the list of conditions that `status` and `explain` show to an operator.
+//! Builds the list of conditions (`Wait`s) that `status` and `explain` show to an operator, and the
+//! warnings shown before a plan starts.
 //!
 //! It combines the reasons that plans are waiting with problems that no plan is handling, such as
 //! nodes that are down, unreachable, externally changed or on another version. From any such state,
 //! the suggested commands must lead to one version on all nodes. The simulation runs them to verify
 //! that.
+//!
+//! A *gate* is a safety check, and a *slot* is a share of the limit on unavailable nodes. An
+//! irreversible plan passes its *point of no return* when its first node may restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
 //! Starts plans automatically, if an administrator has enabled that: the rollback of a revoked
-//! release, or the roll of the newest signed one. Neither starts unless every node is healthy.
+//! release, or a rolling update to the newest signed one. Neither starts unless every node is
+//! healthy.
 
 use crate::base::ids::NodeName;
 use crate::fleet::node::Node;
@@ -40,12 +41,13 @@ pub fn unhealthy_nodes<'a>(
     unhealthy_nodes.map(|node| Reason::Unwell(node.name.clone()))
 }
 
-/// Returns the reasons that would currently keep the newest release from being rolled when its
-/// window opens.
+/// Returns the reasons that would currently keep the newest release from being rolled out when its
+/// update window opens.
 pub fn blockers(state: &State, view: &ClusterView) -> Vec<Reason> {
     let Some((_, mut blockers)) = roll_newest::blockers(state) else {
         return Vec::new();
     };
+    // Being outside the window is not an obstacle once it opens.
     blockers.retain(|reason| !matches!(reason, Reason::Outside(_)));
     blockers.extend(unhealthy_nodes(state, |name| {
         view.hosts.get(name)?.fresh_sample()

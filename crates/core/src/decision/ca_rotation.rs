@@ -28,8 +28,8 @@ pub fn wait(state: &State, view: &ClusterView) -> Option<Wait> {
     ))
 }
 
-/// Returns the members that have not completed `step`. Unreachable members are included, because
-/// they may return with their old trust settings.
+/// Returns the members that have not completed `step`, the current phase for the new CA.
+/// Unreachable members are included, because they may return with their old trust settings.
 fn lagging_members<'a>(state: &'a State, view: &ClusterView, step: Step) -> Vec<&'a NodeName> {
     let has_done = |node: &NodeName| {
         let host = view.hosts.get(node);

@@ -2,7 +2,7 @@
 //! cluster.
 //!
 //! `decide` runs the stages below in order, and returns at the first one that yields a command or a
-//! leadership transfer. If none does, it returns the reasons that the plans are waiting.
+//! leadership transfer (handoff). If none does, it returns the reasons that the plans are waiting.
 //!
 //! ```text
 //!   State + ClusterView
@@ -15,25 +15,25 @@
 //!            |
 //!            v
 //!   for each active plan:
-//!     quorum lost? -----------------------> LoseQuorum
+//!     too few databases serving? ---------> RecordQuorumLoss
 //!     node unhealthy or overdue? ---------> FailNode
 //!     host unreachable too long? ---------> HandleUnreachable
 //!     otherwise, by status:
-//!       InProgress  (rollout)  --+--------> Grant, or a leadership
-//!       RollingBack (rollback) --+          transfer (or FailHandoff)
+//!       InProgress  (rollout)  --+--------> Grant, a leadership transfer
+//!       RollingBack (rollback) --+          or RecordHandoffFailure
 //!       paused, stopping or blocked: collect the wait reasons
 //!            |
 //!            v
 //!   CA rotation phase complete? ----------> AdvanceCaRotation
-//!   automatic rollback or roll due? ------> RollBackRevoked, RollNewest
+//!   automatic rollback or update due? ----> RollBackRevoked, RollNewest
 //!   host reachability changed? -----------> RecordUnreachable
 //!            |
 //!            v
 //!           wait
 //! ```
 //!
-//! A `Grant` allows one node to be disrupted. `decide` keeps nothing between calls, so a new leader
-//! needs no recovery procedure.
+//! A `Grant` allows one node to be disrupted. `run_ms` is the replicated clock for deadlines.
+//! `decide` keeps nothing between calls, so a new leader needs no recovery procedure.
 
 use super::wait_reasons::Wait;
 use super::{automatic, ca_rotation, wait_reasons};

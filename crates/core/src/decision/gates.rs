@@ -1,8 +1,8 @@
-//! The safety checks (gates) that the leader runs before it grants the update or rollback of a
-//! node.
+//! The safety checks (gates) that the leader runs before it grants, that is allows, the update or
+//! rollback of a node.
 //!
-//! This module adds the checks that need the leader's current view to those in `machine::gates`,
-//! which every member repeats. Only recent health samples count. An old sample is unknown and
+//! `state_machine::gates` has the checks that every member repeats. This module adds those that
+//! need the leader's current view. Only recent health samples count. An old sample is unknown and
 //! therefore unsafe, and the health stored in the cluster state never passes a check.
 
 use crate::base::ids::MemberId;
@@ -22,6 +22,7 @@ use crate::state_machine::state::State;
 pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Vec<BlockedGate> {
     let mut blocked = Vec::new();
     blocked.extend(quorum_acknowledged(view).err());
+    // A hard fork stops all nodes together, so no majority could be kept up.
     if !plan.strategy.hard_fork {
         blocked.extend(members(state, view, node).err());
     }
@@ -89,8 +90,8 @@ pub fn quorum_acknowledged(view: &ClusterView) -> Result<(), BlockedGate> {
 }
 
 /// Checks that the caught-up voters would still form a majority if `candidate` and every node that
-/// holds a slot (and so may be down) never came back. Clusters with fewer than three voters are
-/// exempt.
+/// is already being disrupted (holds a slot) never came back. Clusters with fewer than three voters
+/// are exempt.
 pub fn members(state: &State, view: &ClusterView, candidate: &Node) -> Result<(), BlockedGate> {
     let configured = &state.head.membership.voters;
     if configured.len() < 3 {
@@ -144,6 +145,7 @@ fn membership(
     Ok(())
 }
 
+/// Checks that the node's host recently reported that its database can be stopped.
 fn safe_to_stop(view: &ClusterView, node: &Node) -> Result<(), BlockedGate> {
     match view
         .hosts

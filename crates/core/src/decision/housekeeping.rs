@@ -1,5 +1,11 @@
 //! Checks that run regardless of a plan's next step. They revert work that is no longer wanted, and
-//! detect unhealthy nodes, missed deadlines and unreachable hosts.
+//! detect a loss of database quorum, unhealthy nodes, missed deadlines and unreachable hosts.
+//!
+//! An *intent* is the work that the leader has assigned to a node. A *revert* returns a node to
+//! rotation on its unchanged binary. A *slot* is a node's share of the limit on how many nodes may
+//! be out of service at once. To *soak* is to stay healthy in rotation for a set time after the
+//! restart. `run_ms` is the replicated clock for deadlines, which nearly stops while the cluster
+//! has no quorum.
 
 use crate::base::duration::{Millis, format_duration};
 use crate::base::failure::Class;
@@ -17,8 +23,8 @@ use crate::state_machine::commands::{
 };
 use crate::state_machine::state::State;
 
-/// Returns a revert for a node whose plan no longer wants its current work. Only a node before its
-/// commit point (its restart permit) can be reverted.
+/// Returns a revert for a node whose plan no longer wants its current work. A node can be reverted
+/// only before its commit point, at which the leader permits its restart.
 pub fn revert_unwanted(state: &State) -> Option<Command> {
     let unwanted = |node: &&Node| {
         let Some(intent) = node.intent.as_ref().filter(|_| node.result.is_none()) else {
@@ -129,8 +135,8 @@ fn fail_if_overdue(
     progress: &Progress,
 ) -> Option<Command> {
     let sample = host.fresh_sample()?;
-    // The host's configured checks can keep a healthy node soaking for a long time. If it never
-    // finishes, `progress_deadline` pauses the plan.
+    // The host's configured checks can keep a healthy node soaking for a long time. If the soak
+    // never finishes, `progress_deadline` pauses the plan.
     let soaks = sample.healthy && sample.step == Some(Step::Soaking);
     if soaks
         && matches!(&progress.status, progress::Status::Updating { step } if *step == sample.step)
@@ -154,7 +160,8 @@ fn fail_if_overdue(
         progress::Status::Updating { step } | progress::Status::RollingBack { step } => {
             let (name, deadline, class) = step_limits(&plan.strategy, *step);
             let extra_ms = match step {
-                // In a hard fork, a node cannot rejoin until the last node is verified.
+                // In a hard fork, all nodes restart together, and none can rejoin until the last
+                // one is verified.
                 Some(Step::Rejoining) if plan.strategy.hard_fork => {
                     plan.strategy.deadlines.verify.0
                 }
@@ -261,7 +268,8 @@ fn data_transfer_ms(plan: &Plan, node: &Node, step: Option<Step>) -> u64 {
     }
 }
 
-/// Returns a step's name, the longest that a host may need for it, and its failure class.
+/// Returns a step's name, the longest that a host may need for it, and its failure class. `None`
+/// means that the node may be disrupted, but its host has not reported a step yet.
 fn step_limits(strategy: &Strategy, step: Option<Step>) -> (&'static str, Millis, Class) {
     let deadlines = &strategy.deadlines;
     let Some(step) = step else {

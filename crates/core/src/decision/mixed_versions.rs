@@ -37,7 +37,7 @@ enum RemedyRank {
     RetryFailed,
 }
 
-/// Returns the best remedies. `runs` is the binary that each node runs or would start. If
+/// Returns the best remedies. `runs` maps each node to the binary that it runs or would start. If
 /// `affected` is set, only remedies that change that node's binary are considered.
 pub fn suggest(
     state: &State,
@@ -84,6 +84,7 @@ pub fn suggest(
         .collect()
 }
 
+/// Returns the rank, the resulting versions and the command for rolling back `plan`.
 fn rollback_remedy(
     plan: &Plan,
     rollback_targets: &BTreeMap<NodeName, Binary>,
@@ -117,6 +118,7 @@ fn rollback_remedy(
     (rank, versions, help)
 }
 
+/// Returns the rank, the version and the command for rolling `release` out to all nodes.
 fn roll_forward_remedy(
     state: &State,
     updates: &[&Plan],
@@ -186,6 +188,7 @@ fn running_releases<'a>(
         .collect()
 }
 
+/// Returns whether every node of the plan was either updated or skipped.
 fn only_skipped_are_missing(plan: &Plan) -> bool {
     let done = |node: &progress::Progress| {
         matches!(

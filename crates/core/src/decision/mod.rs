@@ -1,10 +1,11 @@
 //! The leader's decision logic: what to do next, and why a plan is waiting.
 //!
 //! Every function here is pure. Its inputs are the replicated `State` and the `ClusterView`, which
-//! holds the leader's health samples and Raft status. The leader's loop (`control::reconciler`)
-//! carries out the result, so the same logic also runs in simulations and dry runs.
+//! holds the leader's health samples and Raft status. The leader's loop (`control::reconciler` in
+//! the server crate) carries out the result, so the same logic also runs in simulations and dry
+//! runs.
 //!
-//! There are three entry points:
+//! There are three main entry points:
 //!
 //! - `decide::decide` chooses the next command to propose. Start reading there.
 //! - `permit::check_permit` repeats the safety checks when a host asks to start a disruptive step.

@@ -1,5 +1,6 @@
 //! The order in which nodes are updated or rolled back: unhealthy nodes first, then followers, and
-//! the leader's node last. It is recomputed for every decision, because leadership can move.
+//! the leader's node last. With `Order::Zone`, updates also go zone by zone. The order is
+//! recomputed for every decision, because leadership can move.
 
 use crate::base::ids::NodeName;
 use crate::base::shared::sorted_lookup;
@@ -37,6 +38,7 @@ pub fn first_to_update<'a>(
     })
 }
 
+/// Returns the sort key for update order. `false` sorts before `true`.
 fn rank<'a>(
     view: &ClusterView,
     order: Order,
@@ -44,8 +46,8 @@ fn rank<'a>(
     is_unhealthy: bool,
 ) -> impl Ord + use<'a> {
     let zone = node.zone.as_ref().filter(|_| order == Order::Zone);
-    // The leader's node is last only within its zone, because the next zone waits for this whole
-    // one.
+    // The leader's node is last only within its zone, because the next zone cannot start until this
+    // zone is finished.
     (!is_unhealthy, zone, is_leader_node(view, node), &node.name)
 }
 

@@ -2,6 +2,10 @@
 //!
 //! If the plan would pause again immediately, the suggestions address the obstacle instead of
 //! offering to resume.
+//!
+//! A *slot* is a node's share of the limit on how many nodes may be out of service at once. An
+//! irreversible plan passes its *point of no return* when its first node may restart, and cannot be
+//! rolled back afterwards.
 
 use super::wait_reasons;
 use super::wait_reasons::{Wait, describe_plan, target_versions};
@@ -113,6 +117,7 @@ struct UnreachableNode {
     can_be_skipped: bool,
 }
 
+/// Builds the wait, choosing the suggestions that `obstacles` leave useful.
 fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let id = plan.id;
     let why = plan.detail.as_deref().unwrap_or("an operator paused it");
@@ -180,7 +185,8 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
 }
 
 /// Suggests how to continue without database backups, which a database that is down cannot take.
-/// `is_blocked` is set if an obstacle kept resuming from being suggested.
+/// `is_blocked` means that the caller did not suggest resuming, because of a failed node or a
+/// quarantine.
 fn suggest_skipping_backups(wait: Wait, plan: &Plan, is_blocked: bool) -> Wait {
     let id = plan.id;
     let override_command = format!("aegis-updates plan override {id} snapshot --reason TEXT");

@@ -1,7 +1,9 @@
 //! The leader's checks before it appends a permit to the Raft log.
 //!
 //! A permit is the lease that a host requests immediately before it drains or restarts its node.
-//! The cluster may have changed since the node's grant, so the safety checks run again.
+//! The cluster may have changed since the leader chose the node, so the safety checks (gates) run
+//! again. `cache_barrier` also delays a restart until cache invalidations have reached the other
+//! members.
 
 use crate::base::ids::NodeName;
 use crate::base::limits::CACHE_BARRIER_MAX;
@@ -15,8 +17,10 @@ use crate::state_machine::permits;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::State;
 
-/// Returns an error if the leader must not append `permit` now. The rollback of an unhealthy node
-/// skips the check of the other databases.
+/// Returns an error if the leader must not append `permit` now.
+///
+/// A rolling update also checks the remaining voters. Any other work, such as a rollback, skips the
+/// check of the other databases if the node is unhealthy.
 pub fn check_permit(
     state: &State,
     view: &ClusterView,

@@ -14,14 +14,15 @@ use crate::plans::plan::Plan;
 use crate::state_machine::commands::{Command, RecordQuorumLoss};
 use crate::state_machine::state::State;
 
-/// Returns a `RecordQuorumLoss` command once too many databases have been down for longer than the grace
-/// period. Plans of kind `Rollback` are exempt, because a rollback is the remedy.
+/// Returns a `RecordQuorumLoss` command once too many databases have been down for longer than the
+/// grace period. Rollback and drain plans are exempt, because they cannot be rolled back.
 pub fn declare_loss(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
     if !plan.can_roll_back() {
         return None;
     }
     let grace = state.head.cluster.as_ref()?.settings.quorum_loss_grace_ms;
     let lost = lost(state, view);
+    // This is the database whose loss crossed the threshold.
     let last = lost.get(losses_needed(state, plan).checked_sub(1)?)?;
     let since = last.1;
     let names = lost.iter().map(|(name, _)| name.clone()).collect();

@@ -2,6 +2,10 @@
 //!
 //! A rollback has its own safety checks. An unhealthy node needs only a Raft quorum and a stable
 //! membership.
+//!
+//! A *grant* is the leader's decision to let one node be disrupted. An *intent* is the work that
+//! the leader has assigned to a node. A *revert* returns a node to rotation on its unchanged
+//! binary.
 
 use super::wait_reasons;
 use crate::decision::decide::Decision;
@@ -62,8 +66,11 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
 }
 
 /// Returns whether the host must finish its current work before the node gets a rollback grant.
-/// That work is a rollback whose grant needs no renewal, a revert, or an update that has no restart
-/// permit yet and is reverted first.
+/// That applies to:
+///
+/// - a rollback, unless its grant needs renewal;
+/// - a revert;
+/// - an update or drain that has no permission to restart yet, and so is reverted first.
 fn is_host_busy(state: &State, view: &ClusterView, node: &Node) -> bool {
     let Some(intent) = node.intent.as_ref().filter(|_| node.result.is_none()) else {
         return false;

@@ -1,8 +1,11 @@
-//! Chooses the next action of a plan that is moving forward.
+//! Chooses the next action of a plan that is moving forward, and describes waits for its hosts.
 //!
 //! Once every node has staged the release, the leader proposes a *grant* for the next node, which
-//! allows its host to disrupt it. The grant gives the node a *slot* in the disruption budget. If a
-//! safety check blocks that, the result explains the wait.
+//! allows its host to disrupt it. The grant gives the node a *slot*, a share of the limit on
+//! unavailable nodes. If a safety check (gate) blocks the grant, the result explains the wait.
+//!
+//! The host uses its grant by requesting a *drain permit*, a short lease from the leader. `run_ms`
+//! is the replicated clock for deadlines. `rollback` shares several helpers from this file.
 
 use super::wait_reasons;
 use super::wait_reasons::Wait;
@@ -52,6 +55,7 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
 
 /// Returns a new grant for a node in progress that needs one, if its host is reachable and the
 /// checks pass. A node needs one if its grant expired unused, or if an operator released its slot.
+/// A node that may already restart (is past its commit point) never does.
 fn renew_grant(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Option<Command> {
     let released = node.intent.is_none() && node.slot.is_none();
     let needs_new_grant = released || is_grant_stale(state, view, node);

@@ -118,7 +118,7 @@ impl Wait {
         self
     }
 
-    /// Suggests rolling forward, for a plan that is past its point of no return.
+    /// Suggests rolling forward, for an irreversible plan that can no longer be rolled back.
     pub fn help_forward(self) -> Self {
         self.help("to roll forward to a newer release", ROLL_FORWARD_COMMAND)
     }

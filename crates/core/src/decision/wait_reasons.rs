@@ -1,7 +1,8 @@
 //! The text of the conditions that delay a plan or need an operator.
 //!
-//! Each function builds a `Wait` with a description, what happens next and suggested commands. The
-//! other modules of `decision` determine when each one applies.
+//! Most functions build a `Wait`, and the other modules of `decision` determine when each applies.
+//! The helpers at the end describe plans and versions. Codes are part of the API, so some use other
+//! terms: `silent` is unreachable, `watched` is observe-only and `gate` is a safety check.
 
 use std::collections::BTreeSet;
 
@@ -87,7 +88,7 @@ pub fn staging(plan: &Plan, node: &NodeName, for_ms: u64) -> Wait {
     }
 }
 
-/// Describes the current step of a node that has a grant.
+/// Describes the current step of a node in progress. `None` means that it has not started one.
 pub fn describe_step(step: Option<Step>) -> &'static str {
     step.map_or("next in line", Step::description)
 }
@@ -278,7 +279,7 @@ pub fn behind(plan: PlanId, live: PlanId) -> Wait {
         .help("afterwards", format!("aegis-updates plan execute {plan}"))
 }
 
-/// `serves` is the result of the leader's own probe of the database.
+/// `is_serving` is the result of the leader's own probe of the database, if it has one.
 pub fn daemon_unreachable(node: &NodeName, serves: Option<bool>) -> Wait {
     let detail = match serves {
         Some(true) => format!("the daemon on {node} is unreachable; its database is still serving"),

@@ -1,5 +1,8 @@
 //! The dry run's model of Raft and the leader. While there is a quorum, every entry commits
 //! immediately.
+//!
+//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
+//! database.
 
 use super::host::Host;
 use super::{Fault, LEADER_OUTAGE_MS, Simulation};
@@ -19,7 +22,7 @@ use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
 use crate::state_machine::submission::{Position, Submission};
 
-/// More decisions than a leader ever makes in one time step.
+/// Bounds the decision loop. A leader never makes this many decisions in one time step.
 const DECISIONS_MAX: usize = 100;
 const TICK_MS: u64 = 1_000;
 
@@ -71,6 +74,7 @@ impl Simulation {
         for _ in 0..DECISIONS_MAX {
             let decision = decide(&self.state, &self.view());
             if let Some(target) = decision.handoff {
+                // A leadership transfer takes no time in the model.
                 self.open_term(target, 0);
                 continue;
             }
@@ -155,6 +159,7 @@ impl Simulation {
 
     /// Injects a loss of the leader or the quorum, once. Called when a database stops.
     pub fn inject_member_fault(&mut self) {
+        // An election takes half a second, and a loss of quorum lasts a minute.
         let until_ms = match self.fault {
             Fault::LeaderLost => self.now_ms + 500,
             Fault::QuorumLost => self.now_ms + 60_000,

@@ -103,6 +103,7 @@ impl Simulation {
             self.send(name, Input::Contact { at_ms: now_ms });
         }
         if let Some(node) = self.state.nodes.get(name) {
+            // `false`: the model never ends an operator's drain.
             let applied = AppliedState::for_node(node, self.plan(), false);
             self.send(name, Input::AppliedState(applied));
         }
@@ -206,7 +207,8 @@ impl Simulation {
         })
     }
 
-    /// Applies an effect to the model, unless the injected fault makes it fail.
+    /// Applies an effect (an operation that the state machine requests) to the model, unless the
+    /// injected fault makes it fail.
     fn apply_effect(&mut self, name: &NodeName, act: &Effect) -> Result<EffectOutput, Failure> {
         if matches!(act, Effect::Stop { .. }) {
             self.inject_member_fault();

@@ -6,8 +6,8 @@
 //! host. Raft is modeled in `cluster`, and hosts and databases in `host`. Nothing in the real
 //! cluster changes.
 //!
-//! This is unrelated to the data rehearsal in `agent::protection`, which runs a real binary on a
-//! copy of the data.
+//! This is unrelated to the data rehearsal in the host crate's `protection` module, which runs a
+//! real binary on a copy of the data.
 
 mod cluster;
 mod host;
@@ -36,6 +36,7 @@ const DURATION_MAX_MS: u64 = 4 * 3_600_000;
 const LEADER_OUTAGE_MS: u64 = 20_000;
 
 /// The fault to inject. A fault in a step affects the first node that reaches that step.
+/// `description` explains each variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     Nothing,
@@ -185,8 +186,8 @@ fn internal_error(detail: &str) -> Refusal {
 }
 
 impl Simulation {
-    /// Copies the cluster state without its holds and approval requirements, and creates a model
-    /// host for each node.
+    /// Copies the cluster state without its holds (operators' blocks on new updates) and approval
+    /// requirements, and creates a model host for each node.
     fn new(
         state: &State,
         healthy: &BTreeMap<NodeName, bool>,
@@ -216,6 +217,7 @@ impl Simulation {
         let mut simulation = Self {
             fault,
             state,
+            // Start well after zero, so that the model databases have finished warming up.
             now_ms: 1_000_000,
             appended_ms: 1_000_000,
             ticked_ms: 1_000_000,

@@ -49,6 +49,7 @@ fn each_fault_ends_as_strategy_specifies() {
         ..Strategy::default()
     };
     let outcomes = outcomes(&pauses);
+    // Index 8 is `NeverHealthy`, and 14 is `QuorumLost`.
     assert_eq!(
         outcomes[8],
         "NeverHealthy: Paused, 1.0.0 on 2 and 1.1.0 on 1, 1"

@@ -2,6 +2,9 @@
 //!
 //! An `Action` is an instruction to the driver. An `Effect` is one operation on the host, which the
 //! executor performs. Only `advance` decides when an effect runs and what follows it.
+//!
+//! The *ledger* is the host's durable state. The *driver* is the daemon's loop around `advance`. A
+//! permit is a short lease from the leader for a disruptive step.
 
 use serde::{Deserialize, Serialize};
 
@@ -111,7 +114,8 @@ pub enum Effect {
     /// With `stays_down`, an external process manager does not either.
     Stop { timeout: Millis, stays_down: bool },
     /// Starts the installed binary, which must have this digest. `timeout` covers the appearance of
-    /// the process, not its health. `copy` requests a data-directory copy before the start.
+    /// the process, not its health. Before the start, `copy` requests a data-directory copy and
+    /// `restore` requests a restore from a database backup.
     Start {
         digest: Digest,
         with: LaunchConfig,

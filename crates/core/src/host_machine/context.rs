@@ -2,6 +2,10 @@
 //!
 //! This file has the main loop and shared helpers. The sibling modules add the individual steps as
 //! further methods of `StepContext`.
+//!
+//! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
+//! node. The *ledger* is the host's durable state. A *permit* is a short lease that a host needs
+//! from the leader before it drains or restarts its database.
 
 use super::action::{Action, Effect};
 use super::input::{EffectDone, HealthProbe, Input, Now};
@@ -41,6 +45,7 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
     context.handle_reboot();
     context.handle_input(input);
     if context.memory.started {
+        // Earlier inputs are only recorded: nothing runs until `Input::Restarted` has arrived.
         context.accept_new_generation();
         for _ in 0..TRANSITIONS_MAX {
             if context.drive() == Flow::Wait {
@@ -125,6 +130,7 @@ impl StepContext<'_> {
         if let Some(work) = &mut self.ledger.work {
             work.since_ms = self.now.ms;
             if work.phase == Phase::At(Step::Swapping) {
+                // Repeat the step from its first part, which verifies the prepared binary again.
                 work.part = 0;
             }
         }
@@ -151,7 +157,7 @@ impl StepContext<'_> {
     }
 
     /// Makes one transition. Nothing starts while an effect is in flight, so that two effects or
-    /// generations never act on the host at once (I7).
+    /// generations never act on the host at once.
     fn drive(&mut self) -> Flow {
         if self.ledger.in_flight.is_some() {
             self.cancel_if_superseded();

@@ -7,7 +7,12 @@
 //!                                                            +-> less data: fail, stay drained
 //! ```
 //!
-//! The effects are implemented in `agent::protection`. An intent without a data policy skips them all.
+//! An *inventory* is a count of the database's data, taken before and after the restart. Writes
+//! that peers replicate to the node in between are stored (held) and replayed afterwards. The
+//! *ledger* is the host's durable state.
+//!
+//! The host crate's `protection` module implements the effects. If the node's assigned work (its
+//! intent) has no data policy, they are all skipped.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,9 +37,9 @@ pub enum DataEffect {
     /// Tries the target on a copy of the data. Fails if it would lose data that is not accepted.
     Rehearse(DataTask),
     /// Starts storing replicated writes and takes the inventory. In a rollback, also decides which
-    /// models to restore.
+    /// data models to restore.
     Protect(DataTask),
-    /// Takes the inventory again. A lasting failure means that data is missing.
+    /// Takes the inventory again. A `Permanent` failure means that data is missing.
     Compare,
     /// Delivers the stored writes and stops storing new ones.
     Replay,
@@ -53,7 +58,7 @@ pub struct DataTask {
     pub policy: DataPolicy,
     /// How long a rehearsed binary may take to become healthy.
     pub start_timeout: Millis,
-    /// How long it may take to exit.
+    /// How long a rehearsed binary may take to exit.
     pub stop_timeout: Millis,
 }
 
@@ -75,6 +80,7 @@ pub struct Protection {
     pub compares: bool,
     /// The database must stay down while its data is copied or restored.
     pub stays_down: bool,
+    /// Replicated writes are being stored for a later replay.
     pub holds_writes: bool,
 }
 
@@ -100,17 +106,18 @@ impl Ledger {
 }
 
 impl StepContext<'_> {
-    /// Returns why a plan may not take over a node that came back with less data. A rollback may,
-    /// and so may a plan that restarts the node and accepts a loss.
+    /// Returns why a plan may not take over a node that came back with less data. A plan may do so
+    /// only if it restarts the node, and either is a rollback or accepts a loss.
     pub fn unaccepted_loss(&self, work: &Work, restarts: bool) -> Option<String> {
         let missing = self.ledger.missing_data.as_ref()?;
+        // Only the task's kind and policy matter here, so `is_quiesced` is arbitrary.
         let data_task = data_task(work, false)?;
         let is_allowed =
             restarts && (data_task.is_rollback || !data_task.policy.accept_loss.is_empty());
         (!is_allowed).then(|| self.ledger.missing_data_advice(missing))
     }
 
-    /// The last part of staging. Returns `None` if the plan has no data checks.
+    /// Runs the rehearsal, the last part of staging. Returns `None` if the plan has no data checks.
     pub fn rehearse(&mut self, work: &Work) -> Option<Flow> {
         let data_task = data_task(work, self.ledger.is_quiesced)?;
         Some(match &work.failure {
@@ -121,7 +128,7 @@ impl StepContext<'_> {
         })
     }
 
-    /// The last part before the swap. Returns `None` when it is done.
+    /// Runs `Protect`, the last part before the swap. Returns `None` if it is done or not needed.
     pub fn protect_data(&mut self, work: &Work) -> Option<Flow> {
         let data_task =
             data_task(work, self.ledger.is_quiesced).filter(|_| work.protection.is_none())?;

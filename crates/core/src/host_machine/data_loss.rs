@@ -2,7 +2,7 @@
 //!
 //! With `--back-up-data`, the host copies the data directory before the new release starts, and
 //! starting the old binary restores that copy. Any writes since the copy are then lost, so only an
-//! operator may request such a rollback (I18).
+//! operator may request such a rollback. The host's durable state (the ledger) records the copy.
 //!
 //! The cluster pauses a plan if it knows of such writes. The host checks too, because the cluster
 //! can miss them if the host was unreachable or returned its node to rotation in the meantime.
@@ -17,7 +17,7 @@ use crate::base::ids::PlanId;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::Database;
 
-/// The newest data-directory copy. Starting the binary `of` restores it, in any plan.
+/// The newest data-directory copy. Starting `binary` restores it, in any plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataCopyRecord {
     pub of: Digest,
@@ -74,7 +74,7 @@ impl StepContext<'_> {
         self.start_loses_writes(target) && !is_requested
     }
 
-    /// Whether starting `program` would restore a copy that lacks later client writes.
+    /// Whether starting `binary` would restore a copy that lacks later client writes.
     ///
     /// The host never starts such a binary automatically. For example, a rollback can install the
     /// old binary and then fail to stop the new process. If that process crashes a day later,

@@ -1,8 +1,11 @@
-//! The steps between the drain permit and the swap of the binary: `Draining`, `Flushing` and
-//! `BackingUp`. Also `Drained`, in which a node waits during an operator's drain.
+//! The steps that take a node out of rotation before its binary is swapped: `Draining`, `Flushing`
+//! and `BackingUp`. Also `Drained`, in which a node waits during an operator's drain.
 //!
-//! These steps precede the commit point, so a failure returns the node to rotation unchanged. A
+//! These steps precede the swap, so a failure returns the node to rotation unchanged (a revert). A
 //! database that is down is neither drained nor flushed.
+//!
+//! Each step consists of numbered parts (`Work::part`). The *ledger* is the host's durable state,
+//! and an *answer* is the result that the host reports for its work.
 
 use super::action::{BinarySource, Effect};
 use super::context::{Flow, StepContext};
@@ -175,11 +178,11 @@ impl StepContext<'_> {
         })
     }
 
-    /// Probes again before disrupting a node whose rollback was granted because it was unhealthy
-    /// (`marked`). Returns `Some` if the node has recovered or a newer probe is needed.
+    /// Probes again before disrupting a node whose rollback was granted because it was unhealthy.
+    /// Returns `Some` if the node has recovered or a newer probe is needed.
     ///
-    /// Such a grant is exempt from the disruption budget, so stopping a recovered node could take
-    /// down too many.
+    /// Such a rollback is exempt from the limit on unavailable nodes, so stopping a recovered node
+    /// could take down too many.
     pub fn revert_if_recovered(&mut self, work: &Work) -> Option<Flow> {
         if !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {
             return None;

@@ -2,6 +2,11 @@
 //!
 //! Inputs that describe a state are level-triggered, so the driver may repeat them at any time.
 //! `EffectDone`, the rejections and `Repaired` are one-time events.
+//!
+//! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
+//! node. A *permit* is a short lease that a host needs from the leader before it drains or restarts
+//! its database. An *effect* is one operation on the host, and the *driver* is the daemon's loop
+//! around `advance`.
 
 use std::collections::BTreeMap;
 
@@ -27,8 +32,8 @@ pub struct Now {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// The daemon has started and holds the executor's lock, so no older effect is still running.
-    /// An effect that the ledger shows as in flight may be complete, partial or not started. This
-    /// is always the first input.
+    /// An effect that the ledger (the durable state) shows as in flight may be complete, partial or
+    /// not started. This is always the first input.
     Restarted,
     /// Time has passed. Sent several times a second.
     Tick,
@@ -70,6 +75,7 @@ pub struct AppliedState {
     pub live: bool,
     /// Accepted permits for work whose result has not been reported yet.
     pub open: Vec<Permit>,
+    /// The result that the log has recorded for the newest generation.
     pub answered: Option<ReportedResult>,
     /// The sequence number of the newest applied report.
     pub sequence: u64,
@@ -78,7 +84,8 @@ pub struct AppliedState {
     pub accepted: Option<Digest>,
     /// The node is observe-only: the agent does nothing to its database except keep it running.
     pub watched: bool,
-    /// In a hard fork, another node is not verified yet, so this one must stay out of rotation.
+    /// In a hard fork (an update of all nodes together), another node is not verified yet, so this
+    /// one must stay out of rotation.
     pub others_behind: bool,
     /// The duration of an operator's drain has elapsed.
     pub drain_over: bool,

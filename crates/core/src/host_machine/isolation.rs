@@ -12,6 +12,10 @@
 //!
 //! Recovery never stops a healthy database. It runs outside the disruption budget, so several hosts
 //! could otherwise go down together. `restore` performs the restore.
+//!
+//! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
+//! node. The *ledger* is the host's durable state. An *answer* is the reported result of that work.
+//! The *rollback target* is the binary that ran before the update.
 
 use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
@@ -109,8 +113,8 @@ impl StepContext<'_> {
         since_ms.is_some_and(|since_ms| self.startup_timed_out(since_ms))
     }
 
-    /// Starts the installed binary, provided that a plan verified it or it ran here before (I5).
-    /// Does nothing if an operator stopped the database or the start would discard client writes.
+    /// Starts the installed binary, provided that a plan verified it or it ran here before. Does
+    /// nothing if an operator stopped the database or the start would discard client writes.
     fn start_installed_binary(&mut self, probe: &HealthProbe) -> Option<Flow> {
         let digest = probe
             .database
@@ -152,8 +156,8 @@ impl StepContext<'_> {
         Some(self.begin_restore(&probe, good))
     }
 
-    /// Whether the node is past the commit point of a hard fork whose outcome this host does not
-    /// know.
+    /// Whether the node is past the commit point of a hard fork (an update of all nodes together)
+    /// whose outcome this host does not know.
     ///
     /// The host must then neither start the database nor return it to rotation, because other nodes
     /// may run the incompatible version. During a rollback, this applies only while the new release

@@ -4,6 +4,11 @@
 //! A generation numbers an intent, the desired state that the leader assigns to the node. The
 //! ledger is plain data, which the driver writes to disk on `Action::Persist`. Volatile state is in
 //! `memory`.
+//!
+//! An *answer* is the result that the host reports for its assigned work. The *commit point* is the
+//! swap of the binary, after which only a rollback can undo an update. A *permit* is a short lease
+//! that a host needs from the leader before it drains or restarts its database. An *effect* is one
+//! operation on the host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +32,7 @@ use crate::plans::spec::Binary;
 pub struct Ledger {
     pub node: NodeName,
     pub boot: Option<Digest>,
-    /// The newest accepted generation. Lower ones are ignored, so that a stale intent cannot run
-    /// (I7).
+    /// The newest accepted generation. Lower ones are ignored, so that a stale intent cannot run.
     pub newest: Generation,
     pub work: Option<Work>,
     /// The number of the newest permit attempt, of any kind.
@@ -64,7 +68,7 @@ pub struct Ledger {
     /// Replicated writes may be stored and waiting for a replay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub holds_writes: bool,
-    /// The node has been out of rotation ever since its last inventory before a restart.
+    /// The node has been out of rotation ever since its data was last counted before a restart.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_quiesced: bool,
     /// Describes the data that was missing after the restart. The node stays out of rotation while
@@ -120,6 +124,7 @@ pub struct Work {
     /// that the node has rejoined.
     #[serde(rename = "marks")]
     pub peer_baselines: Option<BTreeMap<String, Option<u64>>>,
+    /// How the node was found to have rejoined its peers. `None` until then.
     pub rejoin: Option<Rejoin>,
     /// `None` until `DataEffect::Protect` has run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -267,8 +272,8 @@ impl Ledger {
 
     /// Returns the binaries that may be started without a permit, most preferred first.
     ///
-    /// The list prevents an unverified binary from being started (I5). It omits the rollback target
-    /// of an irreversible update, which could corrupt the migrated data.
+    /// The list prevents an unverified binary from being started. It omits the rollback target of
+    /// an irreversible update, which could corrupt the migrated data.
     pub fn startable_binaries(&self) -> Vec<Digest> {
         let good = self.good.as_ref().map(|good| good.digest);
         let goal = self.work.as_ref().map(|work| &work.intent.goal);

@@ -2,6 +2,9 @@
 //!
 //! `Memory` holds the latest probe, counters and retry times. It is lost when the daemon exits, and
 //! rebuilt from new inputs.
+//!
+//! A *generation* numbers the work that the leader assigns to the node. An *effect* is one
+//! operation on the host, such as a download or a stop.
 
 use super::input::{AppliedState, HealthProbe};
 use super::ledger::{Ledger, Phase};
@@ -10,12 +13,13 @@ use crate::base::duration::Millis;
 use crate::base::ids::Generation;
 use crate::plans::progress::Step;
 
-/// Gives four probes within the maximum age of a probe on which a disruptive step may be based.
+/// The default probe interval. It fits four probes into `PROBE_AGE_MAX`, so a disruptive step
+/// rarely waits for one.
 const PROBE_INTERVAL: Millis = Millis(250);
 const PROBE_TIMEOUT: Millis = Millis(2_000);
 /// Two crashes within this time are a crash loop, which ends when the database stays up this long.
 const CRASH_LOOP_WINDOW: Millis = Millis(60_000);
-/// No rule counts more restarts than this.
+/// The number of restarts remembered. No rule needs to count more.
 const RESTARTS_KEPT: usize = 3;
 
 /// The state that `advance` operates on: the durable ledger and the volatile memory.
@@ -134,6 +138,8 @@ impl Host {
         times.filter(|due_ms| *due_ms > now_ms).min()
     }
 
+    /// Returns when the current step's timed wait ends: the drain grace period, the settling time
+    /// after the node is ready, or the soak (the time that it must stay healthy).
     fn wait_ends_ms(&self) -> Option<u64> {
         let work = self.ledger.work.as_ref()?;
         let Phase::At(step) = work.phase else {

@@ -1,8 +1,8 @@
 //! The host agent's state machine, which decides what this host does next.
 //!
 //! The entry point is `advance`. It is pure: it uses no clock, disk, network, randomness or async
-//! runtime. `agent::driver` supplies its inputs and performs the actions that it returns, so tests
-//! and the dry run can run the same code against a model host.
+//! runtime. The host crate's `driver` supplies its inputs and performs the actions that it returns,
+//! so tests and the dry run can run the same code against a model host.
 //!
 //! ```text
 //! Input                                         Action
@@ -98,7 +98,7 @@ pub use memory::Host;
 /// The caller must follow these rules:
 ///
 /// - Pass `Input::Restarted` first, once the executor's lock is held. Otherwise an effect of the
-///   previous daemon could still be running (I7).
+///   previous daemon could still be running.
 /// - Sync the ledger before performing any action that follows `Action::Persist`. Otherwise a crash
 ///   could leave an effect that the ledger does not record.
 /// - Pass `AppliedState`, `HealthProbe`, `Contact` and `Tick` periodically. The machine queues

@@ -1,10 +1,15 @@
 //! Accepts new generations from the replicated state, and requests permits.
 //!
-//! A generation numbers the node's intents. The host accepts only a higher one, and never while an
-//! effect of the previous one is running, so that two generations cannot act at once (I7).
+//! A generation numbers the node's intents, the work that the leader assigns to it. The host
+//! accepts only a higher one, and never while an effect of the previous one is running, so that two
+//! generations cannot act at once.
 //!
 //! A permit is a short lease to drain, restart or start the database. The leader repeats its safety
 //! checks before it grants one, so that a host cannot take its node down on an outdated decision.
+//!
+//! The *ledger* is the host's durable state. The *commit point* is the swap of the binary, after
+//! which only a rollback can undo an update. An *answer* is the result that the host reports for
+//! its assigned work.
 
 use super::action::{Action, Effect};
 use super::context::StepContext;
@@ -58,11 +63,11 @@ impl StepContext<'_> {
         }
     }
 
-    /// Discards work from a ledger that was restored from an old copy, which shows in the log
-    /// having reports that the ledger lacks.
+    /// Discards work from a ledger that was restored from an old copy. The caller detects that
+    /// because the log has reports that the ledger lacks.
     ///
     /// Work without an open permit has since ended, or never started. Resuming it could restart a
-    /// serving database without a slot.
+    /// serving database that the leader does not count as unavailable.
     fn discard_stale_work(&mut self, applied: &AppliedState) {
         let open = |work: &Work| {
             let mut open = applied.open.iter();
@@ -94,8 +99,8 @@ impl StepContext<'_> {
             .filter(|intent| intent.generation == applied.generation);
         match intent {
             Some(intent) => self.ledger.work = Some(Work::new(intent, self.now.ms)),
-            // The slot was released or the plan no longer needs the node, so revert without an
-            // answer.
+            // An operator released the node, or the plan no longer needs it. Return it to rotation
+            // without an answer.
             None if self.work().is_some_and(|work| !work.is_answered()) => self.begin_revert(None),
             None => {}
         }
@@ -256,7 +261,7 @@ impl StepContext<'_> {
 }
 
 impl Work {
-    /// Returns how long to wait for a permit. In a hard fork all nodes take each step together, so
+    /// Returns how long to wait for a permit. In a hard fork, all nodes take each step together, so
     /// the wait includes the time that the others may need for the previous step.
     const fn permit_wait_ms(&self, kind: PermitKind) -> u64 {
         let deadlines = &self.intent.deadlines;

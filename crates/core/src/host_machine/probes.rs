@@ -2,6 +2,9 @@
 //!
 //! This module also detects external changes to the process or the binary. It only reports them;
 //! `isolation` decides whether to react.
+//!
+//! The *ledger* is the host's durable state. An *effect* is one operation on the host. The *last
+//! good binary* is the one to which recovery returns.
 
 use super::action::Effect;
 use super::context::StepContext;

@@ -1,8 +1,12 @@
 //! Sends the host's reports to the Raft log.
 //!
-//! Reports are numbered, stored in the ledger's outbox, and sent one at a time until the log shows
-//! them. The answer (the result of a generation) is reported again if the database changes
-//! afterwards, because a recovered database can free the node's slot in the disruption budget.
+//! Reports are numbered, stored in the outbox of the ledger (the host's durable state), and sent
+//! one at a time until the log shows them.
+//!
+//! A *generation* numbers the work that the leader assigns to the node, and the *answer* is the
+//! result of that work. A *notice* reports a change outside any work. The answer is reported again
+//! if the database changes afterwards, so that the leader stops counting a recovered node as
+//! unavailable.
 
 use super::action::Action;
 use super::context::StepContext;
@@ -17,8 +21,8 @@ use crate::plans::progress::Step;
 const RESEND_INTERVAL: Millis = Millis(1_000);
 /// Changes that last less than this are not reported, so that flapping health cannot flood the log.
 const DEBOUNCE: Millis = Millis(1_000);
-/// Enough for the steps of a few generations, so only an isolated host reaches it. The oldest step
-/// report or notice is then dropped.
+/// The outbox's capacity. It fits the steps of a few generations, so only a host without a quorum
+/// reaches it. The oldest step report or notice is then dropped.
 const OUTBOX_MAX: usize = 64;
 
 impl StepContext<'_> {

@@ -1,7 +1,9 @@
-//! Restores the last good binary outside a plan. `isolation` decides when this is allowed.
+//! Restores an earlier binary outside a plan, and reports the outcome of any such recovery.
+//! `isolation` decides when a restore is allowed, and chooses the binary.
 //!
 //! The restore prepares the binary, swaps it in, stops the database and starts it again. If the
-//! database recovers before the stop, the restore is abandoned and the swap is undone.
+//! database recovers before the stop, the restore is abandoned and the swap is undone. Progress is
+//! stored in the ledger, the host's durable state.
 
 use super::action::{BinarySource, Effect};
 use super::context::{Flow, StepContext};
@@ -34,8 +36,8 @@ impl StepContext<'_> {
     /// Runs the next part of a restore.
     pub fn drive_restore(&mut self, part: u8, digest: Digest) -> Flow {
         if part == PREPARED || part == SWAPPED {
-            // The database may have recovered and have clients. Stopping it without a slot could
-            // exceed the disruption budget.
+            // The database may have recovered and have clients. The leader does not count this node
+            // as unavailable, so stopping it could take down too many.
             let Some(probe) = self.recent_probe() else {
                 return Flow::Wait;
             };
@@ -88,6 +90,7 @@ impl StepContext<'_> {
         self.ledger.swapped = true;
         Effect::Swap {
             digest,
+            // No permit covers a recovery, so there is no lease to expire.
             not_after_ms: None,
             locked: false,
         }

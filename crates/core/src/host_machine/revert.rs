@@ -1,8 +1,14 @@
-//! Reverts a node to service, and cleans up when there is no work.
+//! Returns a node to rotation on its unchanged binary (a revert), and cleans up when there is no
+//! work.
 //!
 //! Work that ends without a restart goes through the `Reverting` phase. It reinstalls the running
 //! binary if necessary, removes the prepared file, undrains the node and makes it ready. `clean_up`
-//! does the same outside any work, so that no healthy node stays drained (I11).
+//! does the same outside any work, so that no healthy node stays drained. It also saves the last
+//! good binary, and starts a database that a failed plan left down.
+//!
+//! An *answer* is the result that the host reports for its assigned work. The *ledger* is the
+//! host's durable state. The *commit point* is the swap of the binary, after which only a rollback
+//! can undo an update.
 
 use super::action::{BinarySource, Effect};
 use super::context::{Flow, StepContext};
@@ -188,8 +194,8 @@ impl StepContext<'_> {
         if self.ledger.prepared.is_some() {
             return self.run_effect(EffectOwner::Cleanup, Effect::RemovePrepared);
         }
-        // In an unfinished hard fork, this node may be the only one on its release, so it must not
-        // serve.
+        // In an unfinished hard fork (an update of all nodes together), this node may be the only
+        // one on its release, so it must not serve.
         let must_stay_drained =
             self.is_in_unresolved_hard_fork() || self.ledger.missing_data.is_some();
         let is_clean = !self.ledger.drained && self.ledger.ready && !self.ledger.holds_writes;

@@ -1,7 +1,10 @@
-//! The `Staging` step: run the preflight checks, report the rollback target, and download and
-//! verify the new binary.
+//! The `Staging` step: run the preflight checks, report the rollback target (the binary to return
+//! to), download and verify the new binary, and rehearse it on a copy of the data if the plan asks
+//! for that.
 //!
-//! Staging does not disrupt the database, so it needs no permit from the leader.
+//! Staging does not disrupt the database, so it needs no permit from the leader. It ends through
+//! `revert_and_answer`, which leaves the node in rotation and reports the result. *Drift* is a
+//! change made outside aegis-updates.
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};
@@ -83,6 +86,7 @@ impl StepContext<'_> {
         }
         // Do not restart a database that an operator stopped. A rollback is exempt, because a plan
         // may have caused the stop.
+        // Staging has no URL in a rollback or a restart plan.
         let is_rollback = matches!(work.intent.goal, Goal::Stage { url: None, .. });
         let forward = work.intent.restart || !is_rollback;
         if probe.managed.is_held && probe.process.is_none() && forward {

@@ -1,8 +1,11 @@
 //! The `Swapping` and `Restarting` steps: obtain the restart permit, rename the new binary into
 //! place, stop the old process and start the new one.
 //!
-//! The restart permit is a short lease from the leader, and is the update's commit point. Once the
-//! host has used it for the rename, only the host's answer or a rollback ends the work.
+//! The restart permit is a short lease from the leader. Using it for the rename is the update's
+//! *commit point*: from then on, the work either runs to its reported result or is rolled back.
+//!
+//! A *hard fork* is an update in which all nodes stop together, because the two versions must never
+//! run at once. The *ledger* is the host's durable state.
 
 use super::action::{DataCopy, Effect, LaunchConfig, Restore};
 use super::context::{Flow, StepContext};
@@ -294,6 +297,8 @@ impl Work {
         else {
             return None;
         };
+        // The copy belongs to the rollback target or, if that is the target, to the binary that ran
+        // before.
         let mut owners = [rollback_target.digest].into_iter().chain(self.ran);
         Some(DataCopy {
             of: owners.find(|owner| *owner != target.digest)?,

@@ -1,8 +1,11 @@
 //! The steps after the restart: `Verifying`, `Rejoining` and `Soaking`.
 //!
 //! The database must be healthy at the expected version before the node returns to rotation. It
-//! must then stay healthy before the host reports success, which frees the node's slot for the next
-//! update. This keeps a bad release from reaching clients or further nodes.
+//! must then *soak*, that is stay healthy for a set time, before the host reports success and the
+//! next node can be updated. This keeps a bad release from reaching clients or further nodes.
+//!
+//! Each step consists of numbered parts (`Work::part`). *Host checks* are the plan's hooks and the
+//! checks in the host's configuration. *Aegis* is the database.
 
 use std::collections::BTreeMap;
 
@@ -154,9 +157,9 @@ impl StepContext<'_> {
         }
     }
 
-    /// Whether a hard fork must keep this node out of rotation until every node is verified.
-    /// Otherwise clients could write to a release that is rolled back because another node fails to
-    /// start it.
+    /// Whether a hard fork (an update of all nodes together) must keep this node out of rotation
+    /// until every node is verified. Otherwise clients could write to a release that is rolled back
+    /// because another node fails to start it.
     fn waits_for_others(&self, work: &Work) -> bool {
         let applied = self.memory.applied.as_ref();
         let behind = applied.is_none_or(|applied| applied.others_behind);
@@ -256,8 +259,8 @@ impl StepContext<'_> {
     /// Runs the host checks and handles their failures.
     ///
     /// A failing check gets the same grace period as an unhealthy database. A check that gives no
-    /// result is retried indefinitely, and the node keeps its slot. An outage of the check
-    /// therefore neither rolls back a good release nor lets a bad one continue.
+    /// result is retried indefinitely, and the node's update stays in progress. An outage of the
+    /// check therefore neither rolls back a good release nor lets a bad one continue.
     fn run_host_checks(&mut self, work: &Work) -> Flow {
         let Some(failure) = &work.failure else {
             return self.run_for_work(Effect::Check {

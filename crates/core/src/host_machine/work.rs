@@ -1,9 +1,13 @@
-//! Dispatches the work on the newest generation to its current step, and implements the transitions
-//! that all steps share.
+//! Dispatches the host's current work (the *intent* that the leader assigned) to its step, and
+//! implements the transitions that all steps share.
 //!
-//! The steps are in `staging`, `drain`, `swap` and `verify`. The commit point is in `swap`:
-//! before it, a failure reverts the node, and after it, only a rollback can. A step consists of
-//! numbered parts (`Work::part`), each of which usually runs one effect.
+//! The steps are in `staging`, `drain`, `swap` and `verify`. The swap of the binary is the *commit
+//! point*. A failure before it returns the node to rotation unchanged (a revert). After it, only a
+//! rollback can undo the update. A step consists of numbered parts (`Work::part`), each of which
+//! usually runs one effect.
+//!
+//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
+//! database. An *answer* is the result that the host reports for its assigned work.
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};
@@ -150,7 +154,8 @@ impl StepContext<'_> {
     pub fn handle_work_result(&mut self, act: &Effect, result: Result<EffectOutput, Failure>) {
         match result {
             Ok(EffectOutput::Peers(peers)) => self.handle_peer_responses(peers),
-            // These are tracked in the ledger, not as parts of a step.
+            // Data effects other than the rehearsal are tracked in the ledger, not as parts of a
+            // step.
             Ok(_) if matches!(act, Effect::Data(effect) if !matches!(effect, DataEffect::Rehearse(_))) =>
                 {}
             Ok(output) => self.complete_part(act, &output),

@@ -10,6 +10,7 @@ use crate::base::digest::Digest;
 
 #[derive(Debug, Default)]
 pub struct AttestationPolicy {
+    /// The trusted builders. `None` if no build certificates are required.
     pub builders: Option<Builders>,
     /// The public keys of the trusted TEE verifiers, in X.509 encoding.
     pub verifiers: BTreeSet<Vec<u8>>,
@@ -19,7 +20,7 @@ pub struct AttestationPolicy {
 }
 
 impl AttestationPolicy {
-    /// Checks the binary with digest `program` against every requirement, and returns the builders
+    /// Checks the binary with digest `binary` against every requirement, and returns the builders
     /// that certified it.
     pub fn verify(
         &self,

@@ -131,6 +131,7 @@ pub fn verify_signature(key: &[u8], message: &[u8], signature: &[u8]) -> bool {
     })
 }
 
+/// Returns whether one of `subjects` has the SHA-256 `file`.
 fn is_match(subjects: &[Resource], file: &Digest) -> bool {
     let (file, mut subjects) = (file.to_string(), subjects.iter());
     subjects.any(|subject| subject.digest.get("sha256") == Some(&file))

@@ -3,6 +3,9 @@
 //! It is stored as the `custom` object of the release's TUF target (TUF 1.0, section 4.5). One
 //! signature therefore covers both the manifest and the file's digest, and the manifest cannot be
 //! paired with another file.
+//!
+//! A *roll* is a rolling update. TUF is The Update Framework. A *cohort* is a named group of
+//! clusters that opt in to a release.
 
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -85,6 +88,7 @@ impl Manifest {
     /// `irreversible` or `revoked` are not lost by omission.
     pub fn merge_previous(self, previous: &Self) -> Self {
         let mut critical = self.critical;
+        // `program` is not inherited, so its critical marker is not either.
         let known = previous.critical.iter().filter(|name| *name != "program");
         critical.extend(known.cloned());
         critical.sort();

@@ -1,11 +1,11 @@
 //! The data types of signed releases.
 //!
-//! A release is published in a TUF `repository` with a `manifest` that describes it. A host can
-//! also require attestations of how it was built: certificates from independent `builders`, or
-//! proof of a trusted execution environment (`enclave`). Releases that failed or were revoked go
-//! into `quarantine`.
+//! A release is published in a `repository` that uses The Update Framework (TUF), with a `manifest`
+//! that describes it. A host can also require attestations of how it was built: certificates from
+//! independent `builders`, or proof of a trusted execution environment (`enclave`). Releases that
+//! failed or were revoked go into `quarantine`.
 //!
-//! Each host verifies the repository's signatures itself, in `agent::trust`.
+//! Each host verifies the repository's signatures itself, in the host crate's `trust` module.
 
 pub mod attestation_policy;
 pub mod builders;

@@ -3,6 +3,8 @@
 //!
 //! It holds the root that an administrator pinned and the newest metadata, byte for byte. The state
 //! machine only compares metadata versions. Each host verifies the signatures itself.
+//!
+//! A *roll* is a rolling update. A *cohort* is a named group of clusters that opt in to a release.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,6 +113,7 @@ impl Metadata {
         let files = self.files.iter();
         let files: usize = files.map(|(name, text)| name.len() + text.len()).sum();
         let revoked = self.revoked.values();
+        // Each revocation is keyed by a 32-byte digest.
         let revoked = revoked.map(|entry| 32 + entry.version.len() + entry.reason.len());
         files + revoked.sum::<usize>()
     }

@@ -1,4 +1,7 @@
 //! Tests of the explanations and suggested commands that `explain` gives an operator.
+//!
+//! In the fixture, node 2 is named `n2`, and `n1` is the leader. A plan is in progress unless a
+//! test changes its status. The code `host_silent` means that a host is unreachable.
 
 use super::fixture::{Fixture, name};
 use crate::base::digest::Digest;
@@ -25,6 +28,7 @@ fn commands(wait: &Wait) -> Vec<&str> {
     wait.help.iter().map(|help| help.command.as_str()).collect()
 }
 
+/// Returns a cluster in which `n2` is being updated and is in `step`.
 fn in_step(step: Step) -> Fixture {
     let mut fixture = Fixture::with_nodes(3);
     fixture.give_slot(2);
@@ -57,6 +61,7 @@ fn explain_shows_unreachable_duration_and_next_action() {
     let mut fixture = in_step(Step::Draining);
     fixture.set_unreachable(2, 120_000);
     let wait = single_wait(&fixture);
+    // The default `unreachable_after` is 300 s.
     assert_eq!((wait.for_ms, wait.left_ms), (Some(120_000), Some(180_000)));
     assert_eq!(wait.next.as_deref(), Some("the plan pauses"));
     assert!(commands(&wait).contains(&"aegis-updates cluster remove n2"));

@@ -1,4 +1,5 @@
-//! Tests of automatic rolls and rollbacks. They start only in the update window, only once, and
+//! Tests of automatic rolls (rolling updates) and rollbacks, and of how `explain` reports new,
+//! revoked and disputed releases. Automatic plans start only in the update window, only once, and
 //! only while every node is healthy.
 
 use std::collections::BTreeSet;
@@ -16,10 +17,11 @@ use crate::releases::repository::{Advice, Dispute, Metadata, Repository};
 use crate::state_machine::commands::release::update_metadata::change_facts;
 use crate::state_machine::commands::{Command, QuarantineRelease, UpdateMetadata};
 
-/// 18 November 2026, a Wednesday, at 11:06.
+/// 18 November 2026, a Wednesday, at 11:06 UTC.
 const NOW: u64 = 1_795_000_000_000;
 
-/// Returns an idle cluster on 1.1.0 whose repository offers 1.2.0.
+/// Returns an idle cluster on 1.1.0 whose repository offers 1.2.0. Without a `window`, automatic
+/// plans are disabled. `daily 00:00-00:00` is always open.
 fn idle_cluster(window: Option<&str>) -> Fixture {
     let mut fixture = Fixture::with_nodes(3);
     fixture.plan().status = Status::Completed;

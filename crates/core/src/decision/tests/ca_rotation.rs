@@ -13,6 +13,7 @@ fn rotation_waits_for_unreachable_or_lagging_members() {
     let (before, step) = (Phase::Trust, Phase::Show);
     let [before, step] = [before, step].map(|phase| Step { authority, phase });
     let mut fixture = Fixture::with_nodes(3);
+    // A plan that is being cancelled proposes nothing, which leaves only the rotation.
     fixture.plan().cancelling = true;
     fixture.state.head.authority = Some(CaRotation {
         certificate_pem: String::new(),

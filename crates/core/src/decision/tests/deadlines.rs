@@ -1,5 +1,10 @@
 //! Tests of how the leader handles nodes that miss a deadline, stay unhealthy or become
 //! unreachable.
+//!
+//! An *intent* is the work that the leader has assigned to a node. A *permit* is a short lease that
+//! a host needs from the leader before it drains or restarts its database. `run_ms` is the
+//! replicated clock for deadlines, which nearly stops while the cluster has no quorum. In the
+//! fixture, node 2 is named `n2`, and `n1` is the leader.
 
 use super::fixture::{Fixture, name};
 use crate::base::digest::Digest;
@@ -92,6 +97,7 @@ fn set_elapsed(fixture: &mut Fixture, spent: u64) {
 fn step_fails_after_deadline_plus_reconnect_grace() {
     let of = |step| Status::Updating { step };
     let back = |step| Status::RollingBack { step };
+    // Each case is a status, the sum of the `deadlines()` that apply to it, and the failure class.
     let cases = [
         (Status::Pending, 1_000_001, Class::StagingFailed),
         (Status::Staging, 1_000_001, Class::StagingFailed),

@@ -1,5 +1,8 @@
 //! The fixture for decision tests: a cluster in which every safety check passes. All nodes are
 //! healthy and staged, and one plan is in progress.
+//!
+//! A *grant* is the leader's decision to let one node be disrupted. A *slot* is a node's share of
+//! the limit on how many nodes may be out of service at once.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +26,7 @@ use crate::state_machine::submission::{Position, Submission};
 
 pub const TERM: u64 = 7;
 pub const PLAN: PlanId = PlanId(1);
+/// How long too few databases may be serving before a loss of quorum is declared.
 pub const GRACE_MS: u64 = 10_000;
 
 /// The inputs of one decision. Nodes are named `n1`, `n2` and so on, and `n1` is the leader.
@@ -135,6 +139,7 @@ impl Fixture {
         self.view.hosts.entry(name(number)).or_default()
     }
 
+    /// Marks the node's database as unhealthy for the last `since_ms`. Its host stays reachable.
     pub fn set_unhealthy(&mut self, number: u64, since_ms: u64) {
         *self.host(number) = Host {
             unhealthy_for: Some(Millis(since_ms)),
@@ -142,6 +147,7 @@ impl Fixture {
         };
     }
 
+    /// Marks the node's host as unreachable for the last `since_ms`.
     pub fn set_unreachable(&mut self, number: u64, since_ms: u64) {
         *self.host(number) = Host {
             liveness: Liveness::Unreachable {

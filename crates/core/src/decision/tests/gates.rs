@@ -1,5 +1,10 @@
 //! Tests that each safety check (gate) of an update or a rollback blocks a grant under its own
 //! condition.
+//!
+//! A *grant* is the leader's decision to let one node be disrupted. A *slot* is a node's share of
+//! the limit on how many nodes may be out of service at once. The `outsiders` check blocks an
+//! update while another node is unhealthy or unknown. In the fixture, node 2 is named `n2`, and
+//! `n1` is the leader.
 
 use super::fixture::{Fixture, name};
 use crate::base::duration::Millis;
@@ -174,8 +179,9 @@ fn unhealthy_node_rollback_needs_only_quorum() {
     );
 }
 
-/// Two healthy nodes that hold slots block each other's drain permits. If the leader kept renewing
-/// their rollback grants, they would deadlock. Without new grants, their hosts return the slots.
+/// Two healthy nodes that hold slots block each other's drain permits, the leases that their hosts
+/// need to start. If the leader kept renewing their rollback grants, they would deadlock. Without
+/// new grants, their hosts return the slots.
 #[test]
 fn slot_holder_rollback_waits_until_permit_would_pass() {
     let mut fixture = Fixture::with_nodes(3);

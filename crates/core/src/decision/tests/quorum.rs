@@ -1,4 +1,8 @@
 //! Tests of database quorum loss, and of nodes that stay unhealthy or unreachable.
+//!
+//! In the fixture, node 2 is named `n2`, and `n1` is the leader. A *slot* is a node's share of the
+//! limit on how many nodes may be out of service at once. The *notice* is the time that an operator
+//! has to intervene before a loss of quorum rolls back every node.
 
 use super::fixture::{Fixture, GRACE_MS, name};
 use crate::base::duration::Millis;
@@ -12,6 +16,7 @@ use crate::state_machine::commands::{
 
 const PAST_GRACE_MS: u64 = GRACE_MS + 1;
 
+/// Returns the databases that are down, if the leader proposes to record a loss of quorum.
 fn lost(fixture: &Fixture) -> Option<Vec<String>> {
     match fixture.decide().proposal {
         Some(Command::RecordQuorumLoss(RecordQuorumLoss { lost, .. })) => {

@@ -1,9 +1,13 @@
 //! Tests the detection of a database that crashes repeatedly.
+//!
+//! `rollback(true)` is a rollback that was granted because the node was unhealthy, and
+//! `rollback(false)` is an ordinary one.
 
 use super::harness::{Harness, new, rollback, update};
 use crate::base::failure::Class;
 use crate::fleet::observation::IntentResult;
 
+/// Simulates a crash that the supervisor repairs, which shows as a new PID.
 fn crash_database(rig: &mut Harness) {
     rig.pid += 1;
     rig.run_for(1_000);

@@ -1,5 +1,11 @@
 //! Tests daemon crashes and reboots. After a crash before or after any effect, the work resumes at
 //! the same step, and no step takes effect twice.
+//!
+//! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
+//! node. A *permit* is a short lease that a host needs from the leader before it drains or restarts
+//! its database. A *revert* returns a node to rotation on its unchanged binary. `rollback(true)` is
+//! a rollback that was granted because the node was unhealthy, and `rollback(false)` is an ordinary
+//! one.
 
 use super::harness::{CrashPoint, Harness, new, old, rollback, stage, update};
 use crate::fleet::intent::PermitKind;

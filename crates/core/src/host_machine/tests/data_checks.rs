@@ -1,4 +1,7 @@
-//! The order of the data effects, and what a node with missing data may do.
+//! Tests the order of the data checks' effects, and what a node with missing data may do.
+//!
+//! `rollback(true)` is a rollback that was granted because the node was unhealthy, and
+//! `rollback(false)` is an ordinary one.
 
 use super::harness::{Harness, rollback, stage, update};
 use crate::fleet::intent::Goal;
@@ -6,6 +9,7 @@ use crate::fleet::observation::IntentResult;
 use crate::host_machine::{Failure, FailureKind, Input};
 use crate::plans::data_policy::DataPolicy;
 
+/// Runs `goal` with the default data checks enabled, and returns its result.
 fn run(rig: &mut Harness, goal: Goal) -> IntentResult {
     rig.commit_intent(goal);
     rig.applied.intent.as_mut().unwrap().data = Some(DataPolicy::default());

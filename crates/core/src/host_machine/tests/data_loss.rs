@@ -1,5 +1,8 @@
 //! Tests releases that change the data format. The data is copied while the database is down, and a
 //! host never discards client writes automatically.
+//!
+//! A host is *isolated* if it has seen no Raft commit for some time. `contact = false` simulates
+//! that.
 
 use super::harness::{Harness, new, old};
 use crate::base::ids::PlanId;
@@ -7,6 +10,7 @@ use crate::fleet::intent::Goal;
 use crate::fleet::observation::IntentResult;
 use crate::host_machine::{Failure, FailureKind, LaunchConfig};
 
+/// An update that copies the data directory (`--back-up-data`).
 fn update() -> Goal {
     Goal::Update {
         target: new(),
@@ -121,6 +125,7 @@ fn isolated_host_never_undoes_irreversible_update() {
     }
 }
 
+/// Makes the current work fail at its stop, and then ends its plan.
 fn fail_at_stop(rig: &mut Harness) {
     let failure = Failure::new(FailureKind::TimedOut, "it ignores SIGTERM");
     rig.failures.push(("stop", failure));

@@ -6,6 +6,7 @@ use crate::fleet::intent::Goal;
 use crate::fleet::observation::{IntentResult, Notice, Report};
 use crate::plans::progress::Step;
 
+/// Returns a host that an operator has drained.
 fn drained() -> Harness {
     let mut rig = Harness::new();
     rig.apply_intent(Goal::Drain);

@@ -1,4 +1,9 @@
 //! Tests recovery on a host without a quorum, and the detection of external changes.
+//!
+//! A host is *isolated* if it has seen no Raft commit for some time. The *commit point* is the swap
+//! of the binary, after which only a rollback can undo an update. A *revert* returns a node to
+//! rotation on its unchanged binary. A *permit* is a short lease that a host needs from the leader
+//! before it drains or restarts its database. Tests simulate isolation with `contact = false`.
 
 use super::harness::{Harness, binary, new, old, stage, update};
 use crate::base::digest::Digest;

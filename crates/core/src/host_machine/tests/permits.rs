@@ -1,5 +1,12 @@
 //! Tests permits that are rejected, expire or arrive late, and generations that supersede each
 //! other.
+//!
+//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
+//! database. A *generation* is the increasing number of an *intent*, the work that the leader
+//! assigns to a node. The *commit point* is the swap of the binary, after which only a rollback can
+//! undo an update. A *revert* returns a node to rotation on its unchanged binary. `rollback(true)`
+//! is a rollback that was granted because the node was unhealthy, and `rollback(false)` is an
+//! ordinary one.
 
 use super::harness::{Harness, new, old, rollback, stage, update};
 use crate::base::limits::{PERMIT_LEASE, PERMIT_WAIT};
@@ -229,8 +236,7 @@ fn recovery_between_swap_and_stop_keeps_binary() {
     rig.assert_clean();
 }
 
-/// Reporting `Recovered` together with an unhealthy database would be treated as a failed rollback
-/// (simulation seed 301112).
+/// The cluster would treat `Recovered` together with an unhealthy database as a failed rollback.
 #[test]
 fn relapse_during_revert_reports_returned() {
     let mut rig = Harness::new();

@@ -1,5 +1,9 @@
 //! Tests health probes: which ones are accepted, how old they may be, and how they are counted and
 //! described.
+//!
+//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
+//! database. An *effect* is one operation on the host, and a probe that started before the last one
+//! ended is outdated.
 
 use super::harness::{CrashPoint, Harness, new, old, update};
 use crate::base::digest::Digest;

@@ -1,4 +1,9 @@
 //! Tests the report outbox: ordering, resending, dropping and debouncing.
+//!
+//! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
+//! node. An *answer* is the result that the host reports for its assigned work. A *notice* reports
+//! a change outside any work. `contact = false` cuts the host off from the cluster, so reports stay
+//! in the outbox.
 
 use super::harness::{Harness, new, old, stage, update};
 use crate::fleet::intent::{Goal, PermitKind};
@@ -110,6 +115,7 @@ fn outbox_is_bounded_during_isolation() {
     let mut rig = Harness::new();
     rig.contact = false;
     rig.run_for(1_000);
+    // Each flap adds two notices, and the outbox holds 64 reports.
     for _ in 0..31 {
         flap(&mut rig, 2_000);
     }

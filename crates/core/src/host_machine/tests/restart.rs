@@ -1,5 +1,9 @@
 //! Tests the swap and restart: binaries that are already installed or changed externally, probes of
 //! the old process, and restart plans.
+//!
+//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
+//! database. `rollback(true)` is a rollback that was granted because the node was unhealthy, and
+//! `rollback(false)` is an ordinary one.
 
 use super::harness::{Harness, new, old, rollback, update};
 use crate::base::failure::Class;

@@ -1,5 +1,5 @@
-//! Tests a ledger that was restored from an old copy, and so shows finished work as still in
-//! progress.
+//! Tests a ledger (the host's durable state) that was restored from an old copy, and so shows
+//! finished work as still in progress.
 
 use super::harness::{Harness, new, update};
 use crate::fleet::observation::IntentResult;

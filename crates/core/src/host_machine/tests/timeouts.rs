@@ -1,4 +1,9 @@
 //! Tests timeouts and retry delays: exactly when each wait ends, and the reason that it reports.
+//!
+//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
+//! database. An *answer* is the result that the host reports for its assigned work. An operator can
+//! release a node's *slot*, so that the leader stops counting it as being updated. The host then
+//! sees a new generation (work number) without any work.
 
 use super::harness::{Harness, new, rollback, stage, update};
 use crate::base::limits::PERMIT_WAIT;

@@ -1,4 +1,6 @@
-//! Tests successful updates and rollbacks, and a failure in each step.
+//! Tests successful updates and rollbacks, and a failure in each step. The *commit point* is the
+//! swap of the binary, and the *answer* is the reported result. `rollback(true)` is the rollback of
+//! an unhealthy node.
 
 use super::harness::{Harness, binary, new, old, rollback, stage, update};
 use crate::base::failure::Class;

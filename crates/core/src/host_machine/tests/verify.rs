@@ -1,5 +1,9 @@
 //! Tests the `Verifying`, `Rejoining` and `Soaking` steps: what passes, what fails, and exactly
 //! when.
+//!
+//! To *soak* is to stay healthy in rotation for a set time after the restart. `rollback(true)` is a
+//! rollback that was granted because the node was unhealthy, and `rollback(false)` is an ordinary
+//! one.
 
 use std::collections::BTreeMap;
 
@@ -218,7 +222,7 @@ fn node_fails_only_after_health_grace() {
     }
 }
 
-/// The node still keeps its slot until a peer sees it.
+/// The node's update still does not finish until a peer sees it.
 #[test]
 fn standalone_database_serves_before_peers_see_it() {
     let mut rig = Harness::new();

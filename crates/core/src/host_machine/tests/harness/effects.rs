@@ -50,6 +50,7 @@ impl Harness {
                 digest, copy, with, ..
             } => {
                 self.launch_config = Some(with);
+                // The stop must keep the database down exactly if a data copy follows.
                 assert_eq!(copy.is_some(), std::mem::take(&mut self.stays_down));
                 self.data_copies.extend(copy.map(|copy| copy.of));
                 if self.running.is_none() {

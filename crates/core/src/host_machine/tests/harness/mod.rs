@@ -2,6 +2,11 @@
 //!
 //! The harness performs actions synchronously and can inject failures, crashes and freezes. On
 //! every call of `advance`, it checks the guarantees that the real driver relies on.
+//!
+//! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
+//! node. A *permit* is a short lease that a host needs from the leader before it drains or restarts
+//! its database. The *ledger* is the host's durable state. An *answer* is the result that the host
+//! reports for its assigned work. An *effect* is one operation on the host.
 
 mod effects;
 
@@ -29,10 +34,12 @@ pub fn binary(version: &str) -> Binary {
     }
 }
 
+/// The binary that the host runs at the start of a test.
 pub fn old() -> Binary {
     binary("1.0.0")
 }
 
+/// The binary that tests update to.
 pub fn new() -> Binary {
     binary("1.1.0")
 }
@@ -47,6 +54,7 @@ pub fn update() -> Goal {
     }
 }
 
+/// Stages the new binary. Without a URL, the host checks its saved copy instead of downloading.
 pub fn stage(url: Option<&str>) -> Goal {
     Goal::Stage {
         target: new(),
@@ -56,6 +64,8 @@ pub fn stage(url: Option<&str>) -> Goal {
     }
 }
 
+/// Rolls back to the old binary. `is_unhealthy` means that the leader granted the rollback because
+/// the node was unhealthy.
 pub fn rollback(marked: bool) -> Goal {
     Goal::Rollback {
         target: old(),
@@ -296,6 +306,8 @@ impl Harness {
         panic!("no answer: {:?}", self.host);
     }
 
+    /// Whether the reported answer says that the work passed its commit point, the swap of the
+    /// binary.
     pub fn acted(&self) -> bool {
         self.applied
             .answered
