@@ -24,6 +24,8 @@ pub fn run(subcommand: &ConfigVerb, check_host: fn(&Config) -> Vec<String>) -> E
     }
 }
 
+/// Loads and validates the file. With `show`, also prints it without its secrets and skips
+/// `check_host`.
 fn check_file(path: &Path, show: bool, check_host: fn(&Config) -> Vec<String>) -> Exit {
     let mut config = match load(path, std::env::vars()) {
         Ok(config) => config,
@@ -60,7 +62,7 @@ fn check_file(path: &Path, show: bool, check_host: fn(&Config) -> Vec<String>) -
 }
 
 /// Prints notes about loopback addresses. They are valid on a single machine, but are the most
-/// common mistake in a cluster of several.
+/// common mistake in a multi-host cluster.
 pub fn note_loopback(config: &Config) {
     if let Some(address) = inferred_database_address(config)
         && address == config.database.told_address()

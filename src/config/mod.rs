@@ -1,4 +1,5 @@
-//! The daemon's configuration file: its types, loading and validation.
+//! Re-exports the daemon's configuration types from `aegis_updates_server::config`, and adds the
+//! `aegis-updates config` command.
 
 pub mod command;
 

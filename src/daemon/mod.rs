@@ -1,4 +1,5 @@
-//! Forms or joins a cluster, and runs the daemon inside the calling program.
+//! The library API for creating or joining a cluster and for running the daemon inside the calling
+//! program, re-exported from `aegis_updates_server`. `command` is the binary's entry point.
 
 pub mod command;
 

@@ -1,7 +1,9 @@
-//! Parses every `aegis-updates …` command in the docs, the help, the product's messages, the web page and `deploy/`.
+//! Checks that the `aegis-updates …` commands in the docs, the help, `deploy/` and the scanned
+//! source directories parse.
 //!
-//! A command that starts with the program's name must be complete. A mention without it, such as `plan resume`, may
-//! leave out required arguments, but what it does say must be valid. Neither may use a hidden duplicate.
+//! A command that starts with the program's name must be complete. A mention without it, such as
+//! `plan resume`, may leave out required arguments, but the ones that it has must be valid. Neither
+//! may use one of the `DUPLICATES`, which are older commands that the help hides.
 
 use std::path::PathBuf;
 
@@ -17,7 +19,8 @@ const PROGRAM: &str = "aegis-updates ";
 const HOLE: &str = "HOLE";
 /// These pages list the hidden duplicates.
 const COMPATIBILITY_PAGES: [&str; 2] = ["cli.md", "interfaces.md"];
-/// Text that only looks like a command, or whose flag names are computed, by the end of its file's path.
+/// Text that only looks like a command, or whose flag names are computed. Each entry is the end of
+/// the file's path, and the text.
 const NOT_COMMANDS: [(&str, &str); 7] = [
     (
         "journal.rs",
@@ -97,7 +100,8 @@ impl Checker {
         found
     }
 
-    /// A format placeholder may expand to nothing, so the command passes if it parses without its last ones.
+    /// Checks that a command parses. A format placeholder may expand to nothing, so a failing
+    /// command is retried with its placeholders removed, starting from the last.
     fn check(&mut self, command: &str, complete: bool) -> Result<(), String> {
         let mut words = words(command);
         let error = match self.parse(&words, complete) {
@@ -171,6 +175,7 @@ fn words(command: &str) -> Vec<String> {
             }
             (None, '[' | ']') => {}
             (None, '>' | '<' | '|' | '&' | ';' | '#' | ')' | '\\') => {
+                // A `2` here is the start of `2>`, not an argument.
                 words.extend(Some(word).filter(|word| !word.is_empty() && word != "2"));
                 break;
             }

@@ -16,6 +16,7 @@ struct Key {
     value: String,
     description: String,
     kind: String,
+    /// When a change to the key takes effect.
     applies: String,
     /// `required`, `default: …`, or nothing if `value` is the default.
     note: Option<String>,
@@ -41,6 +42,7 @@ fn tables() -> Vec<Table> {
             });
             continue;
         }
+        // The comment's last line is `[type; applies; note]`, where the note is optional.
         let brackets = comments.pop().expect(paragraph);
         let mut facts = brackets[1..brackets.len() - 1]
             .split("; ")
@@ -58,7 +60,8 @@ fn tables() -> Vec<Table> {
     tables
 }
 
-/// Returns a file with every table, and the keys that `include` selects. `extra` adds a line to one table.
+/// Returns a file with every table, and the keys that `include` selects. `extra` is a table's name
+/// and a line to add to it, or two empty strings for none.
 fn file(include: impl Fn(&Key) -> bool, extra: (&str, &str)) -> String {
     let mut text = String::new();
     for table in tables() {
@@ -138,6 +141,7 @@ fn example_lists_every_key() {
     for (prefix, text) in nested.chain([(String::new(), "unknown = 1".to_owned())]) {
         let error = toml::from_str::<Config>(&text).unwrap_err();
         assert!(error.message().starts_with("unknown field"), "{error}");
+        // The error quotes the unknown key first, and then every valid key.
         for key in error.message().split('`').skip(3).step_by(2) {
             assert!(
                 is_documented(&format!("{prefix}{key}")),

@@ -1,4 +1,5 @@
-//! No tracked file names a place that exists on one machine only. Knows no Rust.
+//! Checks that no file tracked by Git contains a machine-specific absolute path, such as a home
+//! directory. All files are searched as plain text.
 
 use std::path::Path;
 use std::process::Command;
@@ -20,12 +21,12 @@ impl File {
 
 fn tracked_files() -> Vec<File> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    // A clone made by another user, as continuous integration does, is still ours to read.
+    // `safe.directory` lets Git read a clone that another user owns, as happens in CI.
     let listed = Command::new("git")
         .args(["-c", "safe.directory=*", "ls-files", "-z"])
         .current_dir(root)
         .output()
-        .expect("git starts");
+        .expect("git should start");
     assert!(
         listed.status.success(),
         "git ls-files: {}",
@@ -54,7 +55,8 @@ fn no_tracked_file_names_a_machine_path() {
     assert_eq!(violations(&files), Vec::<String>::new());
 }
 
-/// Home directories and workspaces. Written in halves, so that this file does not find itself.
+/// The prefixes of home directories and workspaces. Each is split in two, so that this file does
+/// not match.
 const PLACES: [(&str, &str); 4] = [
     ("/ho", "me/"),
     ("/Use", "rs/"),
@@ -62,6 +64,7 @@ const PLACES: [(&str, &str); 4] = [
     ("/wo", "rk/"),
 ];
 
+/// Returns a message, with the file and line, for each machine-specific path.
 pub fn violations(files: &[File]) -> Vec<String> {
     let places = PLACES.map(|(front, back)| format!("{front}{back}"));
     let mut found = Vec::new();
@@ -80,7 +83,8 @@ pub fn violations(files: &[File]) -> Vec<String> {
     found
 }
 
-/// Only an absolute path: `https://host/…` and `a/b/…` may hold the same letters.
+/// Returns whether `line` contains an absolute path with the given prefix. The same characters
+/// inside a URL or a relative path do not count.
 fn names(line: &str, place: &str) -> bool {
     line.match_indices(place).any(|(at, _)| {
         let before = line[..at].chars().next_back();

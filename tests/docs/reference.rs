@@ -35,6 +35,8 @@ fn cli_page_is_current() {
     assert_current("docs/reference/cli.md", &page);
 }
 
+/// Appends the section for a command and its subcommands. Flags that the command shares with `roll`
+/// are listed by name only, with a link.
 fn add_command(page: &mut String, path: &str, command: &Command, roll: &Command) {
     let level = if path.contains(' ') { "###" } else { "##" };
     let about = command.get_long_about().or(command.get_about());

@@ -1,9 +1,10 @@
-//! Golden tests: the diagrams in docs/internals/state-machines.md match the transition tables, and the encodings of
-//! log entries and rows are unchanged.
+//! Checks that the diagrams in `docs/internals/state-machines.md` match the transition tables in
+//! the code.
 
 use aegis_updates_core::plans::{plan, progress};
 use aegis_updates_core::state_machine::scope_status;
 
+/// Transitions as `(from, event, to)`.
 type Edges = [(&'static str, &'static str, &'static str)];
 
 fn diagram(edges: &Edges) -> String {
@@ -22,7 +23,7 @@ fn state_diagrams_match_transition_tables() {
         env!("CARGO_MANIFEST_DIR"),
         "/docs/internals/state-machines.md"
     );
-    let text = std::fs::read_to_string(path).expect("state-machines.md is read");
+    let text = std::fs::read_to_string(path).expect("state-machines.md should be readable");
     for (name, edges) in [
         ("plan", plan::EDGES),
         ("node", progress::EDGES),
@@ -32,7 +33,7 @@ fn state_diagrams_match_transition_tables() {
         let drawn = diagram(edges);
         assert!(
             text.contains(&drawn),
-            "state-machines.md lacks the {name}'s machine; put this there:\n{drawn}"
+            "the {name} diagram in state-machines.md is missing or out of date; expected:\n{drawn}"
         );
     }
 }

@@ -67,6 +67,7 @@ fn tutorial_runs_as_written() {
     println!("{output}");
     assert!(status.success());
     assert!(output.contains("roll 1.1.0 exited with 0"));
+    // The tutorial's second release is broken. Exit code 10 means that the plan failed.
     assert!(output.contains("roll 1.2.0 exited with 10"));
     for shown in blocks(&page, "text") {
         assert!(

@@ -1,7 +1,7 @@
 //! Request and response types for reading, writing and invalidating cached values.
 //!
-//! Each value is stored with a cache epoch. An invalidation raises a key's floor, which is the
-//! earliest epoch that may still be served.
+//! Each value is stored with a cache epoch, a version number that the caller chooses. An
+//! invalidation raises a key's `floor`, which is the earliest epoch that may still be served.
 
 use aegis_updates_core::base::base64::Base64;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,14 @@
-//! Request and response types for cluster status, settings, membership, CA rotation and holds.
+//! Request and response types for cluster status, settings, membership, CA rotation, the cluster
+//! version, and holds. A hold blocks rolls (rolling updates) for a limited time.
+//!
+//! Field names are part of the wire format. These need explanation:
+//!
+//! - `incarnation` starts at 1 and increases with each `cluster recover`.
+//! - `changing` is true while a membership change is in progress.
+//! - `asked` is the member that served the request, and `leads` marks the Raft leader.
+//! - `live_plans` are the active plans: those that have started and not ended.
+//! - `run_ms` is the replicated clock that advances only while the cluster has a quorum.
+//! - `stale_ms` is the possible age of a local read, and null after a linearizable read.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
@@ -162,6 +172,7 @@ pub struct Finalized {
 }
 
 impl Cluster {
+    /// Builds the response. `replacing_ca` and `state` are left for the caller to fill in.
     pub fn of(reading: &StateRead, consensus: RaftStatus, identity: Identity) -> Self {
         let state = &reading.state;
         let live_plans = state.live_plan_ids();

@@ -1,4 +1,8 @@
 //! Requests and responses for epochs and for replacing an administrator.
+//!
+//! The identity epoch is a counter that advances on request, and when a member, an administrator or
+//! the trusted release root changes. The snapshot epoch is a separate counter that numbers the
+//! state snapshots (signed digests of the cluster state).
 
 use aegis_updates_core::access::replacement::Replacement;
 use aegis_updates_core::base::base64::Base64;

@@ -5,9 +5,9 @@
 //! the wire format for all three. Doc comments on `ToSchema` types are published in the OpenAPI
 //! document.
 //!
-//! There is one module per resource, such as `plans`, `nodes` and `tokens`. Most response types are
-//! built from the replicated cluster state by a constructor named `of`. A successful JSON response
-//! is wrapped in `Success`, and every error response is a `problem::Problem`.
+//! There is one module per resource, such as `plans`, `nodes` and `tokens`. Most response types
+//! have a constructor that builds them from the replicated cluster state. A successful JSON
+//! response is wrapped in `Success`, and every error response is a `problem::Problem`.
 //!
 //! Many responses have a `stale_ms` field. It is null after a linearizable read. After a local
 //! read, which needs no quorum, it reports how stale the member's state may be.
@@ -41,6 +41,7 @@ use aegis_updates_core::state_machine::state::Reply;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// The common prefix of the API's routes.
 pub const PREFIX: &str = "/api/v1/updates";
 
 /// The envelope of a successful response: `"success": true`, followed by the fields of `T`.

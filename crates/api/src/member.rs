@@ -1,4 +1,8 @@
-//! What a member knows about itself, the cluster and its hosts. The response types are built from these values.
+//! The values that a member (one daemon in the Raft group) supplies to the HTTP layer: state reads,
+//! plan previews, host health, Raft status and its own identity. The response types are built from
+//! them.
+//!
+//! Also defines the query options `Order` and `Consistency`, which the CLI uses as flag values.
 
 use std::sync::Arc;
 
@@ -46,6 +50,7 @@ pub struct StateRead {
 
 /// The predicted effect of executing a plan specification now.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+// A wave is a group of nodes that are updated at the same time.
 pub struct Preview {
     /// The nodes in update order, grouped into waves.
     pub waves: Vec<Vec<PreviewNode>>,

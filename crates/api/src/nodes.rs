@@ -1,5 +1,14 @@
 //! Request and response types for nodes. A response combines the node's replicated state with the
 //! latest health sample that the leader received from its host.
+//!
+//! Field names are part of the wire format. These need explanation:
+//!
+//! - `in_hand` is true while the node holds a slot, which is its share of the limit on nodes that
+//!   may be down at once. `in_hand_of` is the plan that took the slot.
+//! - `doing` is the goal of the node's unfinished intent (the leader's instruction to its host).
+//! - `drifted` describes a change that was made outside aegis-updates and not yet accepted.
+//! - `watched` means observe-only, and `leads` marks the Raft leader.
+//! - `age_ms` is the age of the health sample.
 
 use std::collections::BTreeMap;
 

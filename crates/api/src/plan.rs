@@ -1,7 +1,19 @@
-//! The API representation of one plan and its nodes.
+//! The API representation of one plan (an update, restart, drain or rollback) and its nodes.
 //!
 //! The first fields of `Plan` are those of Aegis's built-in updater, so that existing scripts can
 //! read it. The remaining fields add everything else that the cluster knows about the plan.
+//!
+//! Field names are part of the wire format. These need explanation:
+//!
+//! - `takes_back` is the plan that this plan rolls back.
+//! - `turned_for` is the class of the failure that made this plan start rolling back.
+//! - `rollback_in_ms` is the time until an announced automatic rollback starts.
+//! - `mixed` is true if the plan has ended with its nodes on different versions.
+//! - `in_hand` is true while the node counts against the limit on nodes that may be down at once.
+//! - `for_ms` is how long the node has had its status.
+//!
+//! Remaining and elapsed times come from `run_ms`, the replicated clock that advances only while
+//! the cluster has a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,9 @@
 //! Requests that create and control plans, and the responses for plan lists, previews, dry runs and
 //! explanations. The plan itself is in `plan`.
+//!
+//! A wait is a condition that a plan is waiting for, and a gate (`BlockedGate`) is a safety check
+//! that must pass before a node is updated. `run_ms` is the replicated clock that advances only
+//! while the cluster has a quorum.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -335,6 +339,7 @@ impl Preview {
 /// scenario.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DryRunResponse {
+    // One outcome per scenario.
     pub played: Vec<DryRunOutcome>,
     /// A warning if a scope's rollback setting overrides the plan's strategy.
     #[serde(default)]
@@ -368,6 +373,7 @@ impl From<dry_run::Outcome> for DryRunOutcome {
     }
 }
 
+// The database backups that `rollback --restore` would restore.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Restorable {
     /// The nodes that would be rolled back, each with the name of its database backup.

@@ -1,6 +1,7 @@
-//! The only use of the system's random source in this layer. It generates secrets, IDs and
-//! idempotency keys.
+//! Random values for secrets, IDs and idempotency keys. This is the crate's only use of the
+//! system's random source.
 
+/// Returns `N` cryptographically secure random bytes.
 #[expect(
     clippy::disallowed_methods,
     reason = "secrets and request keys must not be reproducible from any seed"

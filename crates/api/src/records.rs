@@ -1,5 +1,9 @@
-//! Request and response types for backing up the operator-managed cluster state ("records") and
-//! restoring it into a new cluster.
+//! Request and response types for backing up the operator-managed cluster state, such as tokens,
+//! scopes and settings, and restoring it into a new cluster.
+//!
+//! The API calls this state `records`. It is unrelated to journal records. A state snapshot is a
+//! digest of this state that a majority of the members signed, and `epoch` is the snapshot epoch,
+//! which numbers those snapshots.
 
 use aegis_updates_core::base::base64::Base64;
 use aegis_updates_core::base::digest::Digest;

@@ -1,4 +1,9 @@
-//! Response types for signed, uploaded and quarantined releases.
+//! Request and response types for signed, uploaded and quarantined releases, and for trusting a
+//! release repository.
+//!
+//! To roll a release is to install it with a rolling update. Activation is the cluster's decision
+//! whether to do so automatically. A cohort is a named group of clusters to which a publisher can
+//! limit automatic rolls.
 
 use std::collections::{BTreeMap, BTreeSet};
 

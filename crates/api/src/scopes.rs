@@ -1,5 +1,9 @@
 //! Request and response types for scopes. A scope is a named group of nodes with its own approvers
 //! and rollback setting.
+//!
+//! A scope's `residency` tells whether none, some or all of its nodes run the target release, and
+//! its `transition` is the operation in progress. The methods on `Scope` select the plan that a
+//! scope-level approval or rollback applies to.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,8 @@
 //! Request and response types for state snapshots. A state snapshot is a digest of the
 //! operator-managed cluster state, signed by a majority of the members.
+//!
+//! Each snapshot closes one snapshot epoch, which is its sequence number. While the members compute
+//! the digest, the snapshot is `Fenced`: writes to that state are blocked.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +37,7 @@ pub(crate) fn epoch<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error>
     u64::try_from(i64::deserialize(from)?).map_err(D::Error::custom)
 }
 
+/// Like `epoch`, for an optional field.
 pub(crate) fn maybe_epoch<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     let epoch = Option::<i64>::deserialize(from)?;
     epoch
@@ -150,6 +154,7 @@ impl Snapshot {
 }
 
 impl SnapshotStatus {
+    /// Returns whether the snapshot has not ended yet.
     pub const fn is_open(self) -> bool {
         matches!(self, Self::Waiting | Self::Fenced)
     }

@@ -1,5 +1,13 @@
 //! The cluster summary shown by `status` and the web page: an overall verdict, each node's
 //! activity, the current waits, and what a rollback of the newest update would do.
+//!
+//! A wait is a condition that the cluster is waiting for or reporting. A node receives a permit
+//! from the leader just before it is taken out of rotation, so a node that is not `permitted` is
+//! unchanged. A soak is the time for which an updated node must stay healthy. Durations within a
+//! plan come from `run_ms`, the replicated clock that advances only while the cluster has a quorum.
+//!
+//! Some wire names differ from these terms: `GoingBack`, `back` and `taken_back_by` refer to a
+//! rollback, `beside` lists the other active plans, and `daemon_silent` is an unreachable daemon.
 
 use std::collections::BTreeSet;
 
@@ -120,8 +128,7 @@ pub struct UnstartedUpdate {
     pub ended_ms_ago: u64,
 }
 
-/// How long the summary reports an update that failed before it started. After a day it is no
-/// longer relevant.
+/// How long the summary reports an update that failed before it changed any node: one day.
 const UNSTARTED_VISIBLE_MS: u64 = 24 * 3_600_000;
 
 /// The inputs to a summary that are not part of the replicated state.
@@ -319,6 +326,7 @@ impl ProgressSummary {
         let done: Vec<_> = plan.nodes.values().filter(is_done).collect();
         let newest = done.iter().map(|node| node.since_run_ms).max();
         let began = plan.cost.began_run_ms;
+        // Until a node has finished, estimate the remaining time from the strategy.
         let first = || {
             let takes = plan
                 .strategy
@@ -327,6 +335,7 @@ impl ProgressSummary {
             let since = began.map_or(0, |began| state.run_ms().saturating_sub(began));
             (!is_ending).then(|| takes.saturating_sub(since))
         };
+        // There is no estimate while a hold or the update window blocks the plan.
         let is_held = !back && hold_gates::check_hold_and_window(state, plan).is_err();
         let left_ms = newest.zip(began).and_then(|(newest, began)| {
             let each = newest.checked_sub(began)? / done.len() as u64;
@@ -454,6 +463,7 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, 
 }
 
 impl UnstartedUpdate {
+    /// Returns the newest plan if it is an update that recently failed before it changed any node.
     fn of(state: &State, wall_ms: u64) -> Option<Self> {
         let plan = state.plans.values().next_back()?;
         let began = plan.nodes.values().any(|node| node.permitted);

@@ -1,5 +1,8 @@
 //! Request and response types for API tokens and the caller's identity. A token's secret appears
 //! only in the response to the request that generated it.
+//!
+//! A token `grants` either a role for API calls or the right for one host to join the cluster.
+//! `replayed` is true if the request repeated an earlier one with the same idempotency key.
 
 use std::fmt;
 

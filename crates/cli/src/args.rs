@@ -1,4 +1,8 @@
-//! The top level of the command line: global flags and the list of commands.
+//! The top level of the command line: global flags and the list of commands, which `Verb`
+//! enumerates.
+//!
+//! Also declares the arguments of the commands that run on the local host, such as `serve` and
+//! `config`. Doc comments on the `clap` types are the text of `--help`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

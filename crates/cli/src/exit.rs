@@ -29,18 +29,24 @@ Exit codes:
 pub enum Exit {
     /// The requested outcome was reached. This includes a requested rollback or cancellation.
     Reached = 0,
+    /// An internal error, or an unexpected response.
     Internal = 1,
     Usage = 2,
+    /// The request was rejected or not confirmed, or a check returned "no".
     Refused = 3,
+    /// The token is missing or invalid, or lacks the required role.
     NotAllowed = 4,
+    /// No daemon is reachable, there is no quorum, or the request was rate limited.
     Unavailable = 5,
     /// The command stopped waiting, and the plan is still running.
     StillRunning = 6,
+    /// The request may or may not have taken effect.
     OutcomeUnknown = 7,
     PlanFailed = 10,
     /// The caller requested an update, but it was rolled back.
     RolledBack = 11,
     Cancelled = 12,
+    /// The plan is paused or not started, or a node needs an operator.
     NeedsOperator = 13,
     Storage = 70,
     Configuration = 78,
@@ -58,17 +64,20 @@ pub enum Failure {
     NotConfirmed(String),
 }
 
+/// The remedy for a request whose outcome is unknown.
 const CHECK_FIRST: &str = "the request may still take effect. Check `aegis-updates status` and `aegis-updates journal list` before retrying";
 
 impl Exit {
-    /// Returns the exit code for a plan's current state. The second argument is the final status
-    /// that the caller requested, which counts as success.
+    /// Returns the exit code for a plan's current state. `expected` is the final status that the
+    /// caller requested, which counts as success.
     pub fn of_plan(plan: &Plan, expected: PlanStatus) -> Self {
         // A plan that is being cancelled ends without an operator, even if it is paused or keeps a
         // node drained.
         if plan.cancelling && plan.ended_at.is_none() {
             return Self::StillRunning;
         }
+        // A drain stays active during the maintenance, so it succeeds once its node is out of
+        // rotation.
         if plan.is_drained() {
             return Self::Reached;
         }

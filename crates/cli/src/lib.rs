@@ -1,20 +1,20 @@
 //! The `aegis-updates` command line: argument parsing, requests to a cluster's API, and output.
 //!
 //! `Cli::read` parses the arguments, and `run` executes a command. Each command group, such as
-//! `plan` or `node`, has a module that defines its `clap` types, sends its requests and prints the
-//! responses. The doc comments on the `clap` types are the text of `--help`.
+//! `plan` or `node`, has a module in `commands` that defines its `clap` types, sends its requests
+//! and prints the responses. The doc comments on the `clap` types are the text of `--help`.
 //!
 //! The enums named `…Verb` and `Verbs` are the `clap` subcommands.
 //!
-//! Plans run in the daemons. A command such as `roll` only creates a plan and follows it, so the
-//! plan continues if the command exits.
+//! Plans (updates, restarts, drains and rollbacks) run in the daemons. A command such as `roll`
+//! only creates a plan and follows it, so the plan continues if the command exits.
 //!
 //! Data goes to stdout. Progress, warnings and prompts go to stderr, so that scripts can parse the
 //! output. The `exit` module defines the exit codes.
 //!
 //! Commands that need the daemon's own files or processes, such as `serve`, `adopt` and `cluster
-//! init`, are declared here but implemented by the daemon, which handles them before it calls
-//! `run`.
+//! init`, are only declared here. `daemon::command` in the root crate handles them, and passes all
+//! others to `run`.
 
 mod args;
 pub mod commands;

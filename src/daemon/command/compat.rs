@@ -1,4 +1,5 @@
-//! Released entry points whose commands have since gained options.
+//! Compatibility with earlier releases: library entry points whose commands have since gained
+//! options, and old log targets in `log.filter`.
 
 use std::path::Path;
 

@@ -1,8 +1,9 @@
 //! The entry point for all subcommands. Those that work on this host's files and processes are
 //! handled here, including their output and exit status.
 //!
-//! They are `serve`, `run-database`, `data-helper`, `adopt`, `doctor`, `cluster init`, `cluster
-//! join`, `cluster recover` and `node leave`. Subcommands that call the API are passed to `cli`.
+//! They are `serve`, `run-database`, `data-helper`, `adopt`, `doctor`, `config`, `cluster init`,
+//! `cluster join`, `cluster recover` and `node leave`. Subcommands that call the API are passed to
+//! `cli`.
 
 mod compat;
 
@@ -227,6 +228,7 @@ fn init_dev_cluster(config: &Config) -> Result<(), Exit> {
                    create a multi-host cluster, run `aegis-updates cluster init`";
         return Err(fail(Exit::Configuration, why));
     }
+    // `None`: generate a new CA.
     match bootstrap::init(config, None) {
         Ok(formed) => {
             let cluster = &formed.identity.cluster;
@@ -258,7 +260,8 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
     }
     let own = path.to_owned();
     let read: supervisor::SettingsLoader = Arc::new(move || {
-        // The lines after the first quote the file, which can contain secrets.
+        // Report only the first line of an error. The others quote the file, which can contain
+        // secrets.
         let first = |error: String| error.lines().next().unwrap_or_default().to_owned();
         let config = load(&own, std::env::vars()).map_err(|error| first(error.to_string()))?;
         let settings = host::supervisor_settings(&config);
@@ -433,6 +436,7 @@ fn exit_of(error: &Error) -> Exit {
     }
 }
 
+/// Loads the configuration without validating it. Prints the error if that fails.
 fn read(path: &Path) -> Result<Config, ()> {
     load(path, std::env::vars()).map_err(|error| note!("error: {error}"))
 }
@@ -441,6 +445,7 @@ fn read_valid_config(path: &Path) -> Option<Config> {
     read(path).ok().filter(validate_config)
 }
 
+/// Prints each problem in the configuration, and returns whether it is valid.
 fn validate_config(config: &Config) -> bool {
     let problems = check(config);
     for problem in &problems {

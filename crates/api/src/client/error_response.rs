@@ -45,6 +45,8 @@ impl ErrorResponse {
 
     /// Returns true if the same request may succeed later or on another member.
     pub fn is_retryable(&self) -> bool {
+        // HTTP 429 is a rate limit. `term_not_open` means that a new leader is not ready yet, and
+        // `writer_fenced` that a state snapshot briefly blocks writes.
         matches!(self.status, 429)
             || self.is_being_fetched()
             || matches!(

@@ -1,8 +1,8 @@
 //! A client for the HTTP API, over the network or a daemon's control socket.
 //!
-//! The client is configured with several members and fails over to the next when one is
-//! unreachable. Every write carries an idempotency key, which makes retries safe. The client never
-//! prints anything.
+//! The client is configured with one or more members (the cluster's daemons) and fails over to the
+//! next when one is unreachable. Every write except a file upload carries an idempotency key, which
+//! makes retries safe. The client never prints anything.
 
 mod error_response;
 mod request;
@@ -79,7 +79,9 @@ pub struct Client {
     leaderless_at: Mutex<Option<Instant>>,
 }
 
+/// One endpoint and the HTTP client that connects to it.
 struct Member {
+    /// The socket path or URL, for error messages.
     name: String,
     base: String,
     http: reqwest::Client,

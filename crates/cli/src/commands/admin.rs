@@ -174,6 +174,8 @@ fn validate_replacement(
     Ok(())
 }
 
+/// Submits the signed replacement and reports when it takes effect. `epoch` is the current identity
+/// epoch.
 async fn replace(session: &Session, body: ReplaceAdmin, epoch: u64) -> Result<(), Failure> {
     let (client, old, new) = (&session.client, &body.old, &body.new);
     client

@@ -107,6 +107,7 @@ fn print_risks(plan: &Plan) {
     }
 }
 
+/// Returns the release that the plan installs, or `None` if the plan has none.
 fn release(plan: &Plan) -> Option<Release> {
     let version = plan.version.as_ref()?.parse().ok()?;
     Some(Release::plain(
@@ -148,6 +149,7 @@ pub async fn wait_for_approval(
     }
 }
 
+/// Polls until the plan has all its approvals or is no longer pending. Prints each new approver.
 async fn approved(session: &Session, id: &str) -> Result<(), Failure> {
     let mut announced: Vec<String> = Vec::new();
     loop {

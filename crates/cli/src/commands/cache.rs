@@ -1,5 +1,8 @@
 //! The `cache` commands. A value is stored only on the connected member, but an invalidation
 //! applies to every member.
+//!
+//! Each value has a cache epoch, a version number that the caller chooses. An invalidation raises a
+//! key's `floor`, which is the oldest epoch that is still valid.
 
 use aegis_updates_api as api;
 use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue, path};

@@ -21,8 +21,8 @@ use crate::{CommandResult, Session};
 /// being met.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Exits with 0 if the node can be stopped, and 3 if not. With `wait`, retries until it can be
-/// stopped or `--timeout` expires.
+/// Returns exit status 0 if the node can be stopped, and `Exit::Refused` (3) if not. With `wait`,
+/// retries until it can be stopped or `--timeout` expires.
 pub async fn can_stop(session: &Session, node: &str, wait: bool) -> CommandResult {
     let started = Instant::now();
     let mut last_message = None;
@@ -58,9 +58,13 @@ pub async fn can_stop(session: &Session, node: &str, wait: bool) -> CommandResul
     }
 }
 
-/// Returns why the node cannot be stopped now, based on the preview of a drain. Holds are ignored,
-/// because stopping a host rolls nothing.
+/// Returns why the node cannot be stopped now, or `None` if it can.
+///
+/// A node that is already drained can be stopped. For any other node, the result comes from
+/// previewing a drain, which runs the safety checks (`Gate`). Holds are ignored, because they block
+/// only updates.
 async fn blocking_reason(session: &Session, node: &str) -> Result<Option<String>, Error> {
+    // Fails with HTTP 404 if the node does not exist.
     let _: NodeResponse = session.client.get(&format!("/nodes/{node}")).await?;
     let Cluster { live_plans, .. } = session.client.get("/cluster").await?;
     for live in live_plans {
@@ -75,6 +79,7 @@ async fn blocking_reason(session: &Session, node: &str) -> Result<Option<String>
             )));
         }
     }
+    // The drain is only previewed, so its duration is arbitrary.
     let body = drain::drain_request(
         node,
         Millis::seconds(600),

@@ -1,7 +1,8 @@
-//! The `cluster` commands: membership, leadership, settings, CA rotation and join tokens.
+//! The `cluster` commands: membership, leadership, settings, the cluster version, CA rotation and
+//! join tokens. Holds, backups and `can-stop` are dispatched to their own modules.
 //!
-//! `init`, `join` and `recover` are declared here, but the daemon implements them because they work
-//! on its local files.
+//! `init`, `join` and `recover` are declared here, but `daemon::command` in the root crate
+//! implements them, because they work on the daemon's local files.
 
 use std::path::{Path, PathBuf};
 
@@ -192,6 +193,7 @@ fn print_removal_hints(node: &str) {
     );
 }
 
+// `asked` is the API's name for the member that served the request.
 const CLUSTER: &[Column<Cluster>] = columns![Cluster:
     "cluster" cluster, "version" version, "incarnation" incarnation, "leader" leader, "term" term,
     "voters" voters, "learners" learners, "membership changing" changing, "CA rotation" replacing_ca,
@@ -339,6 +341,7 @@ async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Starts a CA rotation, with the given certificate and key files or else with a generated CA.
 async fn rotate_ca(session: &Session, own: Option<(PathBuf, PathBuf)>) -> Result<(), Failure> {
     let read = |path: &Path| {
         let text = std::fs::read_to_string(path);
@@ -392,6 +395,7 @@ async fn update_address(session: &Session, node: &str, peer: String) -> Result<(
     Ok(())
 }
 
+/// Changes a member's role. The last argument is `promote` or `demote`.
 async fn change_role(session: &Session, node: &str, verb: &str) -> Result<(), Failure> {
     let path = format!("/cluster/members/{node}/{verb}");
     session

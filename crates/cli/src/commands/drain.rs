@@ -24,6 +24,7 @@ use crate::{CommandResult, Session};
 
 /// Interval between polls for the node's state after an undrain. Hosts report once a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The maximum number of those polls, which take three seconds in total.
 const POLL_ATTEMPTS: u32 = 15;
 /// Interval between attempts with `--wait`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -70,6 +71,7 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
     let body = drain_request(&node, lasts, strategy_json(&args.strategy));
     let describe = |preview: &Preview| describe_preview(preview, &node, lasts);
     if !args.wait {
+        // `false`: do not detach, but follow the plan until the node is drained.
         return run_plan(session, body, false, describe).await;
     }
     if !session.globals.yes {

@@ -100,6 +100,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> CommandResult {
     }
 }
 
+/// Lists the recent edits of a plan.
 pub async fn edits(session: &Session, id: &str) -> CommandResult {
     let path = format!("/plans/{id}/revisions");
     let response: Revisions = session.client.get(&path).await?;

@@ -1,5 +1,5 @@
-//! `cluster hold` and `cluster release-hold`. A hold blocks rolls for a limited time, for example
-//! during an incident or a holiday.
+//! `cluster hold` and `cluster release-hold`. A hold blocks rolls (rolling updates) for a limited
+//! time, for example during an incident or a holiday.
 
 use aegis_updates_api as api;
 use aegis_updates_api::cluster::{HoldRequest, Holds, ReleaseHoldRequest};
@@ -54,10 +54,12 @@ pub async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Releases the named operator's hold, every hold if `all` is set, or else the caller's own.
 async fn release(session: &Session, all: bool, of: Option<String>) -> Result<(), Failure> {
     let client = &session.client;
     let done: api::WriteOutcome = match &of {
         Some(of) => {
+            // Percent-encode every byte, because an operator's name can contain any character.
             let encoded: String = of.bytes().map(|byte| format!("%{byte:02X}")).collect();
             client.delete(&format!("/holds/{encoded}")).await?
         }

@@ -1,4 +1,8 @@
 //! The `journal` commands, which list, follow, export, verify and prune the audit journal.
+//!
+//! Each record has a chain hash that covers all earlier records. A state snapshot (a digest of the
+//! cluster state, signed by a majority of the members) includes the chain hash at its position, and
+//! the journal can be pruned only up to such a position.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -182,6 +186,7 @@ async fn list(session: &Session, args: &List) -> CommandResult {
     Ok(Exit::Reached)
 }
 
+/// Fetches one page of records, continuing from the cursor if one is given.
 async fn page(
     session: &Session,
     params: Params,
@@ -203,6 +208,7 @@ pub(crate) async fn newest(session: &Session) -> Result<Option<JournalCursor>, E
     Ok(page(session, newest.into(), None).await?.seen)
 }
 
+/// Like `follow`, for the records of one event family.
 pub(crate) async fn follow_family(session: &Session, family: Family) -> CommandResult {
     let about = Filter {
         family: Some(family),
@@ -261,6 +267,7 @@ pub(crate) fn is_transient(error: &Error) -> bool {
     }
 }
 
+/// Writes every record to stdout as JSON lines, oldest first.
 pub(crate) async fn export(session: &Session) -> CommandResult {
     let (mut after, mut count) = (None, 0);
     loop {
@@ -298,6 +305,7 @@ fn handle_write_error(error: &io::Error) -> CommandResult {
     }
 }
 
+/// Verifies an export file and prints what it contains.
 fn verify(path: &Path) -> CommandResult {
     let export = match verify_export(path, &[])? {
         Ok(export) => export,

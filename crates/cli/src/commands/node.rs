@@ -1,4 +1,7 @@
 //! The `node` commands, which inspect nodes and act on individual ones.
+//!
+//! A node that is being updated holds a slot, which is its share of the limit on nodes that may be
+//! down at once. The API reports this as `in_hand`, and calls an observe-only node `watched`.
 
 use std::path::PathBuf;
 
@@ -271,14 +274,15 @@ async fn retry(session: &Session, node: &str, plan_id: Option<String>) -> Comman
     let response: PlanWriteResponse = session.client.post(&path, &EmptyBody {}).await?;
     match response.plan {
         PlanRef::Whole(plan) if plan.status == PlanStatus::Paused => {
+            // `false`: do not detach, but follow the plan.
             plan::resume(session, &id, Some(Direction::Forward), false).await
         }
         _ => watch::watch(session, &id, PlanStatus::Completed).await,
     }
 }
 
-/// Skips a node. Asks for confirmation if the node is in progress, because a skipped node is no
-/// longer rolled back automatically if it fails.
+/// Skips a node. Asks for confirmation if the node is reachable and in progress, because a skipped
+/// node is no longer rolled back automatically if it fails.
 async fn skip(session: &Session, node: &str, plan_id: Option<String>) -> CommandResult {
     let Cluster { live_plans, .. } = session.client.get("/cluster").await?;
     if plan_id.is_none() && live_plans.is_empty() {

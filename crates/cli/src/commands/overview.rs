@@ -118,6 +118,7 @@ async fn all(session: &Session) -> CommandResult {
     Ok(Exit::Reached)
 }
 
+/// Runs `upgrade status`: prints how many nodes of each running update have the release ready.
 async fn upgrade_status(session: &Session) -> CommandResult {
     let mut response: Plans = session.client.get("/plans").await?;
     response.plans.retain(|plan| {

@@ -1,5 +1,8 @@
 //! The `policy` commands, which show the cluster's release policy and control when signed releases
-//! are rolled automatically.
+//! are rolled (installed by a rolling update) automatically. The API calls this decision
+//! activation.
+//!
+//! A cohort is a named group of clusters to which a publisher can limit automatic rolls.
 
 use std::collections::BTreeSet;
 

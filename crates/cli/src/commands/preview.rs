@@ -1,5 +1,5 @@
 //! The `plan preview` command: shows what a plan would do and what would block it, without creating
-//! it.
+//! it. With `--simulate`, it shows the outcome of dry runs under several failure scenarios.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use crate::output::term::note;
 use crate::output::{Column, columns, size};
 use crate::{CommandResult, Session, output};
 
+/// Each row is a node and the number of its wave, the group of nodes that are updated together.
 const PREVIEW_COLUMNS: &[Column<(usize, PreviewNode)>] = columns![(usize, PreviewNode):
     "NODE" 1.node, "WAVE" 0, "LEADER" 1.leads, "RUNNING" 1.running, "UP TO DATE" 1.already_there,
     "DISK FREE" 1.disk_free_bytes as size, "RELEASE SIZE" 1 as format_artifact_size,
@@ -66,7 +67,7 @@ pub async fn preview(session: &Session, body: &CreatePlan, simulate: bool) -> Co
     })
 }
 
-/// Requests and prints a preview.
+/// Requests a preview and prints it, unless a rehearsal will print its own JSON or YAML.
 pub(crate) async fn fetch_and_print(
     session: &Session,
     body: &CreatePlan,

@@ -1,5 +1,9 @@
 //! The `rollback` command: selects the update to roll back, asks for confirmation, and follows the
-//! rollback until it ends.
+//! rollback until it ends. With `--restore`, it also restores the database backups.
+//!
+//! In the API's types, `back` lists the nodes that a rollback would change, `takes_back` and
+//! `taken_back_by` link a rollback and its update, and `beside` lists the other active plans. An
+//! update is `past_no_return` once it has changed the data irreversibly.
 
 use std::time::Duration;
 
@@ -220,6 +224,8 @@ async fn has_remaining_nodes(session: &Session, id: &str) -> bool {
 
 /// Returns the confirmation prompt for rolling back `update`, with warnings. If a rollback is
 /// running or has finished, returns a message that reports this instead.
+///
+/// The function's name is part of the released library API.
 pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     let (to, from) = (&update.to, &update.from);
     let running_plan = summary.progress.map(|progress| progress.plan);

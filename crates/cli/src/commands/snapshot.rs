@@ -1,5 +1,8 @@
 //! The `snapshot` commands. A state snapshot is a digest of the operator-managed cluster state,
 //! signed by a majority of the members. It is unrelated to Raft snapshots.
+//!
+//! Each snapshot closes one snapshot epoch, which is its sequence number. While the members compute
+//! the digest, a write fence blocks changes to that state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The `token` commands, which manage API tokens. A secret is printed once, when it is created, and
-//! is not stored.
+//! The `token` commands, which manage API tokens. A secret is printed once, when the token is
+//! created or rotated. The cluster stores only its hash.
 
 use std::path::{Path, PathBuf};
 

@@ -50,6 +50,7 @@ pub async fn upload_and_record(
     send(session, file, version, &format!("?version={encoded}")).await
 }
 
+/// Locates the release's file in `file` and uploads it. `query` is appended to the request's path.
 async fn send(
     session: &Session,
     file: PathBuf,

@@ -1,4 +1,4 @@
-//! Which of the shared flags affect which command.
+//! Decides which flags the help lists for each command. The parser still accepts the others.
 
 use clap::Arg;
 
@@ -89,7 +89,8 @@ const CONFIRMING: &[&str] = &[
     "token rotate",
 ];
 
-/// The flags of `node drain`. It also accepts the rest of a roll's strategy, but a drain restarts nothing.
+/// The flags that affect `node drain`. The command accepts the other strategy flags too, but they
+/// have no effect, because a drain restarts nothing.
 const DRAIN_FLAGS: &[&str] = &[
     "for",
     "wait",
@@ -122,6 +123,7 @@ pub fn applies(path: &str, arg: &Arg) -> bool {
     }
 }
 
+/// Returns every command path in the tables above.
 #[cfg(test)]
 pub fn paths() -> impl Iterator<Item = &'static str> {
     [LOCAL, READ_ONLY, CONFIRMING].concat().into_iter()

@@ -78,6 +78,8 @@ pub fn command(detail: Detail) -> Command {
     root.help_template(template).after_help(epilogue)
 }
 
+/// Lays out the help of one command and its subcommands. `parent` is the path of the command above
+/// it.
 fn lay_out(command: Command, parent: &str, globals: &[Arg], detail: Detail) -> Command {
     let path = format!("{parent} {}", command.get_name());
     let path = path.trim_start();

@@ -1,4 +1,7 @@
-//! The flags that relax the data checks, and the notes that the checks leave in a plan.
+//! The CLI's side of the data checks, which stop a plan that would lose data: the flags that relax
+//! them, `plan preview --rehearse`, and the notes that the checks leave in a plan.
+//!
+//! A rehearsal is a trial run of the new binary on a copy of a node's data.
 
 use std::collections::BTreeMap;
 
@@ -29,12 +32,14 @@ pub struct DataArgs {
 }
 
 impl DataArgs {
+    /// Adds these flags to a plan request.
     pub fn apply_to(self, mut plan: CreatePlan) -> CreatePlan {
         plan.accept_loss.extend(self.accept_loss);
         plan.skip_rehearsal |= self.skip_rehearsal;
         plan
     }
 
+    /// Builds a request to roll back all of a plan's nodes with these flags.
     pub fn rollback(self) -> RollBack {
         RollBack {
             nodes: None,
@@ -51,6 +56,8 @@ pub async fn rehearse(session: &Session, mut body: CreatePlan) -> CommandResult 
     if !preview.ready {
         return Ok(Exit::Refused);
     }
+    // `false` is for `detach`. A successful rehearsal ends as `Cancelled`, and `None` means that
+    // the plan was not started.
     match roll::create_and_execute(session, body, &preview, false).await? {
         Some(id) => watch::watch(session, &id, PlanStatus::Cancelled).await,
         None => Ok(Exit::NeedsOperator),

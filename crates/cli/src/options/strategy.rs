@@ -150,7 +150,8 @@ pub struct DeadlineArgs {
     staging: Option<Millis>,
 }
 
-/// Returns the default value of a strategy field, spelled as on the command line.
+/// Returns the default value of a strategy field, spelled as on the command line. Returns `None`
+/// unless the default is a string or a number.
 pub fn default_of(field: &str) -> Option<String> {
     let defaults = serde_json::to_value(Strategy::default()).ok()?;
     let deadlines = defaults.get("deadlines").and_then(|inner| inner.get(field));

@@ -20,13 +20,15 @@ pub fn yes_no(session: &Session, question: &str) -> Result<(), Failure> {
     }
 }
 
-/// Asks the user to type the cluster's name. Used before irreversible actions.
+/// Asks the user to type the cluster's name. Used before actions that are risky or cannot be
+/// undone.
 pub async fn by_name(session: &Session, warning: &str) -> Result<(), Failure> {
     if session.globals.yes {
         return Ok(());
     }
     require_terminal_or_yes(session)?;
     let Cluster { cluster, .. } = session.client.get("/cluster").await?;
+    // `--yes` was handled above, so always prompt.
     typed(false, warning, &cluster)
 }
 

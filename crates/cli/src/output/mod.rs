@@ -106,6 +106,7 @@ fn print_name<T>(row: &T, columns: &[Column<T>]) {
     );
 }
 
+/// Converts a response to a JSON value.
 pub fn value(response: &impl Serialize) -> Value {
     serde_json::to_value(response).unwrap_or_default()
 }
@@ -161,8 +162,8 @@ pub fn size(bytes: &Option<u64>) -> String {
     text
 }
 
-/// Warns that a response may be stale. A member sets `stale_ms` if it responds from its local state
-/// because no leader is reachable.
+/// Warns that a response may be stale. A member sets `stale_ms` if it responds from its local
+/// state, which by default happens only if no leader is reachable.
 pub fn warn_if_stale(stale_ms: Option<u64>) {
     if let Some(age) = stale_ms {
         note!(

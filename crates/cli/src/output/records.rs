@@ -1,5 +1,5 @@
-//! Formats journal records, either as one-line summaries or with all their fields. Sends no
-//! requests.
+//! Formats journal records, either as one-line summaries or with all their fields. Each record
+//! holds one fact (an audit event) and the actor that caused it.
 
 use aegis_updates_api::journal::{RawFact, Record};
 use aegis_updates_core::journal::record::actor_name;
@@ -86,6 +86,8 @@ fn truncate(text: &str, width: usize) -> String {
     kept.chain(['…']).collect()
 }
 
+/// Formats the record's time as `YYYY-MM-DD HH:MM:SS`, the first 19 characters of its RFC 3339
+/// form.
 fn time(record: &Record) -> String {
     let at = record.at.as_deref().and_then(|at| at.get(..19));
     at.unwrap_or("-").replace('T', " ")
@@ -103,6 +105,7 @@ fn description(record: &Record) -> String {
     }
 }
 
+/// Formats a fact as its name followed by `name=value` pairs.
 fn fields(fact: &RawFact) -> String {
     let fields = fact.fields.iter().filter(|(_, value)| !value.is_null());
     let fields = fields.map(|(name, value)| format!(" {name}={}", cell(value)));

@@ -35,6 +35,7 @@ pub fn tell(text: &str) {
 /// Wraps text to `WIDTH`. Commands stay on one line so that they can be copied: a line that starts
 /// with `aegis-updates` and text in backticks are never split.
 fn wrap_message(text: &str) -> String {
+    // Stands in for the spaces inside backticks, so that no line breaks there.
     const GLUE: &str = "\0";
     let fit = |line: &str| {
         if line.trim_start().starts_with("aegis-updates ") {
@@ -52,6 +53,7 @@ fn wrap_message(text: &str) -> String {
 
 /// Erases the last `lines` lines that were printed to stderr, which must be a terminal.
 pub fn erase(lines: usize) {
+    // ANSI: move the cursor up, then clear to the end of the screen.
     let _ = write!(std::io::stderr(), "\x1b[{lines}A\x1b[J");
 }
 

@@ -93,6 +93,7 @@ fn listeners(config: &Config, problems: &mut Vec<Problem>) {
     }
 }
 
+/// Checks the Raft timing, the quorum loss grace period and the request timeouts.
 pub(super) fn timing(config: &Config, problems: &mut Vec<Problem>) {
     let (heartbeat, min, max) = config.raft.timing();
     if !(heartbeat.0 > 0 && heartbeat.0 * 2 <= min.0 && min < max) {

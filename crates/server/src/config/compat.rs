@@ -15,9 +15,11 @@ pub fn fill_defaults(mut config: Config) -> Config {
     with_earlier_lan_timing(&config).unwrap_or(config)
 }
 
-/// Returns the database address with the host of the member listener, if only the former is a loopback address.
+/// If `database.address` is a loopback address and the member address is not, returns the database
+/// address with the member address's host. Otherwise returns `None`.
 ///
-/// Other hosts probe the advertised address. With a loopback address they would probe their own database instead.
+/// Other hosts probe the advertised address. With a loopback address they would probe their own
+/// database instead.
 pub fn inferred_database_address(config: &Config) -> Option<String> {
     let members = config.listen.members_address();
     if !host_is_local(&config.database.address) || host_is_local(&members) {

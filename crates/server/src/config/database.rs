@@ -13,6 +13,7 @@ use aegis_updates_host::install::Install;
 pub use aegis_updates_host::process::launch::argument;
 use serde::{Deserialize, Serialize};
 
+/// Replaces secret values in displayed configuration.
 const HIDDEN: &str = "(hidden)";
 
 /// The settings of the local database. `Debug` omits most fields, because the environment can hold
@@ -69,6 +70,7 @@ pub struct Database {
     pub ca_file: Option<PathBuf>,
     /// The name in the database's certificate, if it differs from the host in `address`.
     pub tls_name: Option<String>,
+    /// The timeout for requests to the database.
     #[serde(default = "default_timeout")]
     pub timeout: Millis,
     #[serde(default)]
@@ -77,6 +79,7 @@ pub struct Database {
     pub http: Option<Http>,
 }
 
+/// The protocol for talking to the database: Aegis's API, or the endpoints in `[database.http]`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Adapter {
@@ -85,6 +88,7 @@ pub enum Adapter {
     Http,
 }
 
+/// The process manager that runs the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Manager {
@@ -92,6 +96,7 @@ pub enum Manager {
     Own,
     Systemd,
     Pm2,
+    /// The commands in `[database.commands]`.
     Command,
 }
 
@@ -109,6 +114,7 @@ pub struct Commands {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RejoinEvidence {
+    /// The other nodes' databases.
     #[default]
     Peers,
     /// Only the node's own database. This is weaker, and is meant for setups in which the peers
@@ -162,6 +168,7 @@ impl Database {
         self.address_advertised.as_deref().unwrap_or(&self.address)
     }
 
+    /// Returns where the binary is installed and which path an update replaces.
     pub fn install(&self) -> Install {
         Install::new(self.install_path.clone(), self.release_link.clone())
     }

@@ -11,6 +11,7 @@ pub struct Problem {
     pub why: String,
 }
 
+/// The parser's position within a line.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Before,
@@ -123,6 +124,8 @@ impl Parser {
         })
     }
 
+    /// Appends a character to the value. `significant` is false only for unquoted whitespace, which
+    /// is trimmed from the end.
     fn push(&mut self, char: char, significant: bool) {
         self.value.push(char);
         if significant {

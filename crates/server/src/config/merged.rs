@@ -48,6 +48,7 @@ impl IntoDeserializer<'_, Error> for MergedValue {
     }
 }
 
+/// Implements the given `Deserializer` methods by parsing a variable's text as a TOML value.
 macro_rules! as_written {
     ($($ask:ident)*) => {
         $(fn $ask<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {

@@ -1,8 +1,8 @@
 //! The daemon's TOML configuration file: its keys, defaults and validation.
 //!
 //! This module and `database` define the types. `load` parses the file and applies overrides from
-//! environment variables, and `check` validates the result. `command` implements `aegis-updates
-//! config`.
+//! environment variables, `compat` fills in defaults for older files, and `check` validates the
+//! result. The `aegis-updates config` command is in the root crate, in `src/config/command.rs`.
 //!
 //! `example.toml` documents every key and is the source of the configuration reference, so a new
 //! key must be added there too.
@@ -105,9 +105,13 @@ pub struct Cluster {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Listen {
+    /// The HTTP API and the web page.
     pub api: SocketAddr,
+    /// Raft and other requests from members.
     pub members: SocketAddr,
+    /// The HTTP health probes.
     pub probes: SocketAddr,
+    /// The load balancer's agent check.
     pub agent_check: SocketAddr,
     /// The address that other members connect to, if it differs from `members`.
     pub members_advertised: Option<String>,
@@ -150,6 +154,7 @@ pub enum Profile {
     Wan,
 }
 
+/// The `[timeouts]` table: how long a read or a write of the cluster state may take.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Timeouts {
@@ -175,8 +180,8 @@ pub enum LogFormat {
     Json,
 }
 
-// Part of the released API. It cannot be derived because the bounds in `checks` are floats, where only `nan` differs
-// from itself.
+// `Eq` is part of the released API. It cannot be derived, because the bounds in `checks` are
+// floats. Equality is still reflexive unless a bound is `nan`.
 impl Eq for Config {}
 
 impl Config {

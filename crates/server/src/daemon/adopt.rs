@@ -63,6 +63,7 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
 
     let mut node = Table::new();
     put(&mut node, "name", name.clone());
+    // The node joins as observe-only, so plans cannot act on it until `node arm`.
     node.insert("joins_watched".to_owned(), Value::Boolean(true));
     let (mut listen, mut database_table) = (Table::new(), Table::new());
     let host = database.host.as_deref().unwrap_or("127.0.0.1");
@@ -216,6 +217,8 @@ impl RunningDatabase {
     }
 }
 
+/// Finds the database that listens on `port`. Without a port, finds it by its binary's name, and
+/// then by the default port.
 fn find(port: Option<u16>) -> Result<RunningDatabase, String> {
     let failed = |error: std::io::Error| format!("failed to read /proc: {error}");
     let pid = match port {
@@ -287,7 +290,7 @@ fn host_name() -> Option<String> {
     Some(name.trim().split('.').next()?.to_owned())
 }
 
-/// Converts `text` to a valid node name, which consists of lowercase letters, digits and hyphens.
+/// Converts `text` to a valid node name: at most 63 lowercase letters, digits and hyphens.
 fn node_name(text: &str) -> String {
     let text = text.to_ascii_lowercase();
     let plain = text.chars().map(|char| match char {

@@ -1,7 +1,9 @@
 //! Implements `cluster init` and `cluster join`, which write a host's identity and certificates
 //! before its daemon first starts.
 //!
-//! Both are safe to run again after an interruption. Neither starts the daemon.
+//! Both are safe to run again after an interruption. Neither starts the daemon. A `JoinTicket` is a
+//! parsed join token, an `Authority` is the cluster's CA, and `watched` means that the node starts
+//! as observe-only.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -127,6 +129,7 @@ pub fn init(config: &Config, given: Option<Authority>) -> Result<Formed, Error> 
     })
 }
 
+/// Builds the Raft command that creates the cluster. `key` is the hash of this member's public key.
 fn form_command(config: &Config, cluster: String, token: &Secret, key: Digest) -> FormCluster {
     FormCluster {
         cluster,

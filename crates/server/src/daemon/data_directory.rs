@@ -16,7 +16,9 @@ pub struct DataDirectory {
     pub raft: PathBuf,
     /// The ledger, which is the host agent's durable record of its progress.
     pub ledger: PathBuf,
+    /// Downloaded and uploaded releases.
     pub artifacts: PathBuf,
+    /// Previous binaries, kept for rollbacks.
     pub backups: PathBuf,
     pub tls: PathBuf,
     /// The root of trust against which this host verifies releases.
@@ -45,7 +47,8 @@ impl DataDirectory {
         self.ledger.join("executor.lock")
     }
 
-    /// State and stored writes of the data checks. Created on first use.
+    /// Returns the directory in which the checks against data loss keep their state and saved
+    /// writes. It is created on first use.
     pub fn data_checks(&self) -> PathBuf {
         self.data_dir.join("data-checks")
     }

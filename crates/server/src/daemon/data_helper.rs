@@ -2,7 +2,7 @@
 //! which runs their jobs in a separate process.
 //!
 //! The checks themselves, which guard the database's data during an update, are in
-//! `agent::protection`.
+//! `aegis_updates_host::protection`.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -19,6 +19,7 @@ use super::{host, supervisor_commands};
 use crate::config::Config;
 use crate::config::load::load;
 
+/// Describes how to start the `data-helper` process.
 pub fn helper(config: &Config, config_path: &Path) -> Helper {
     let program = std::env::current_exe().map_or_else(|_| "aegis-updates".into(), OsString::from);
     let config_path = std::path::absolute(config_path).unwrap_or_else(|_| config_path.to_owned());
@@ -34,6 +35,7 @@ pub fn helper(config: &Config, config_path: &Path) -> Helper {
     }
 }
 
+/// Builds the component that runs the data checks during an update.
 pub fn protector(
     config: &Config,
     config_path: &Path,
@@ -43,6 +45,8 @@ pub fn protector(
 ) -> Protector {
     let (dirs, database) = (DataDirectory::of(config), &config.database);
     let (path, is_supervised) = (config_path.to_owned(), process.uses_configured_launch());
+    // Returns how the built-in supervisor would start the database according to the current file,
+    // or `None` under another process manager.
     let configured_launch = move || {
         let config = load(&path, std::env::vars())
             .ok()
@@ -61,17 +65,20 @@ pub fn protector(
             .to_owned(),
         data_dir: database.data(),
         configured_launch: Arc::new(configured_launch),
+        // Assume that saved writes exist until the protector has checked.
         may_hold_writes: true.into(),
     }
 }
 
-/// Runs `aegis-updates data-helper`, which executes the job in the file at `job_path`.
+/// Runs `aegis-updates data-helper`, which executes the job in the file at `job_path`. `isolated`
+/// is set if this process already runs inside a rehearsal's namespaces.
 pub async fn run(config_path: &Path, job_path: &Path, isolated: bool) -> Result<(), String> {
-    // The lines after the first quote the file, which can hold secrets.
+    // Report only the first line of an error. The others quote the file, which can hold secrets.
     let first_line = |error: String| error.lines().next().unwrap_or_default().to_owned();
     let mut config =
         load(config_path, std::env::vars()).map_err(|error| first_line(error.to_string()))?;
     let job = helper::read(job_path)?;
+    // A rehearsal runs a second database on a copy of the data. Point the adapter at that one.
     if let Job::Trial(trial) = &job {
         let database = &mut config.database;
         let mut url = url::Url::parse(&database.address).map_err(|error| error.to_string())?;

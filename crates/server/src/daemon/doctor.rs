@@ -1,5 +1,5 @@
 //! Implements `doctor`, which checks this host for problems and suggests a fix for each. It does
-//! not start or change anything.
+//! not start or change anything. Plan previews run some of the same checks.
 //!
 //! Each check returns `Some` with a message if it finds a problem.
 
@@ -148,6 +148,7 @@ fn check_config_permissions(path: &Path) -> Option<String> {
     let file = std::fs::metadata(path).ok()?;
     let (owner, mode) = (file.uid(), file.mode());
     let trusted = owner == 0 || owner == rustix::process::geteuid().as_raw();
+    // 0o022 is write permission for the group and for others.
     (mode & 0o022 != 0 || !trusted).then(|| {
         let path = path.display();
         format!("other users can modify {path}, which specifies commands that the daemon runs. Run `chown root {path}; chmod go-w {path}`")
@@ -224,6 +225,7 @@ fn check_member_address(config: &Config) -> Option<String> {
     })
 }
 
+/// Checks that `address` can be bound, or is held by this host's own daemon.
 fn check_port(address: SocketAddr, config: &Path) -> Option<String> {
     let error = TcpListener::bind(address).err()?;
     let holder = proc::listening(address.port()).ok()?.pid;

@@ -21,15 +21,20 @@ const EXIT_FAILED: u8 = 1;
 pub enum Error {
     /// This host has neither created nor joined a cluster.
     NoCluster,
+    /// Creating or joining a cluster failed.
     Form(bootstrap::Error),
     Identity(identity::Error),
     Credentials(pki::Error),
     NoCredentials,
     Tls(String),
+    /// The ownership marker, which names the cluster that manages the database, could not be
+    /// claimed.
     Marker(marker::Error),
     Host(host::Error),
     Process(process::Error),
+    /// The ledger, the host agent's record of its progress, could not be loaded.
     Ledger(ledger_file::Error),
+    /// The lock that allows only one agent to act on the host could not be taken.
     Lock(lock::Error),
     Listen {
         address: SocketAddr,

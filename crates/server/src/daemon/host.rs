@@ -2,7 +2,7 @@
 //! and the built-in supervisor's settings.
 //!
 //! Nothing is started here. If no process manager is configured, the one that already manages the
-//! database is detected and kept.
+//! database is detected and kept. `Manager::Own` is the built-in supervisor.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -43,6 +43,7 @@ pub enum Error {
         path: PathBuf,
         problem: environment::Problem,
     },
+    /// PM2's home directory is not configured and could not be detected.
     Pm2Home,
     /// The database's process manager is unsupported, and needs `database.commands`.
     Keeper {
@@ -192,6 +193,8 @@ pub fn log_command(database: &Database) -> Option<String> {
 }
 
 impl ManagerSelection {
+    /// Detects the manager of the running database and saves it. If the database is down, returns
+    /// the saved one, or else the built-in supervisor.
     fn detect(database: &Database, port: u16, dirs: &DataDirectory) -> Result<Self, Error> {
         let path = dirs.data_dir.join("manager.json");
         let own = Self {
@@ -242,6 +245,7 @@ fn default_pm2_home(user: Option<&str>) -> Option<PathBuf> {
         None => std::env::var_os("HOME")?.into(),
         Some(user) => {
             let entry = command_output("getent", &["passwd", user])?;
+            // The sixth field of a passwd entry is the home directory.
             PathBuf::from(entry.split(':').nth(5)?)
         }
     };

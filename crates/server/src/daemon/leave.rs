@@ -12,9 +12,11 @@ use super::data_directory::DataDirectory;
 use super::identity::Identity;
 use crate::config::Config;
 
-/// Removes the data directory, the control socket, staged releases and the ownership marker, and
-/// returns a list to show the user. Fails if the daemon is running. Most of its file operations
-/// block.
+/// Removes the data directory, the control socket, staged releases and the ownership marker (the
+/// file that names the managing cluster). Returns descriptions of the removed directory and marker
+/// to show the user.
+///
+/// Fails if the daemon is running. Most of its file operations block.
 pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
     let dirs = DataDirectory::of(config);
     let describe = |error: files::Error| format!("{error}: {}", error.source);
@@ -32,6 +34,7 @@ pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
     let install = config.database.install();
     let discarded = binary::discard(&install).await;
     discarded.map_err(|error| error.to_string())?;
+    // No release directory is needed any more, and no spare ones are kept.
     let pruned = binary::archive::release_dirs::prune(&install, &BTreeSet::new(), 0);
     pruned.map_err(|error| error.to_string())?;
     let replaced = install.swap_path();

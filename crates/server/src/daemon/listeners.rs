@@ -1,7 +1,7 @@
 //! Binds and runs the daemon's listeners: the API on TCP and on the control socket, the health
-//! probes, and the load balancer's agent check.
+//! probes, and the load balancer's agent check. Also reloads the API's TLS certificate.
 //!
-//! The request handlers are in `http` and `agent::readiness`.
+//! The request handlers are in `http` and `aegis_updates_host::readiness`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
@@ -76,6 +76,7 @@ fn names(config: &Config) -> AllowedHosts {
         return AllowedHosts::CheckedByTls;
     }
     let listen = &config.listen;
+    // `false`: TLS is off here.
     let advertised = url::Url::parse(&listen.api_address(false)).ok();
     let advertised = advertised.and_then(|url| Some(url.host_str()?.to_owned()));
     let own = advertised.into_iter().chain([config.node.name.to_string()]);
@@ -102,8 +103,8 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
     }
 }
 
-/// Binds the control socket, replacing one that an earlier daemon left. The executor lock, not the
-/// socket, shows whether that daemon is still running.
+/// Binds the control socket, replacing one that an earlier daemon left. A socket file does not show
+/// whether that daemon is still running. The executor lock, which a running daemon holds, does.
 fn bind_control(path: &Path) -> Result<UnixListener, files::Error> {
     let directory = files::parent(path);
     fs::create_dir_all(directory).map_err(at("create the directory", directory))?;

@@ -1,6 +1,9 @@
-//! Implements `LocalHost`, through which the control plane checks disk space, downloads and stores
-//! releases, and saves keys on this host. Also provides the leader's probe of other hosts'
-//! databases.
+//! Implements `LocalHost`, through which the control plane acts on this host. It checks whether a
+//! release can be installed, downloads, stores and serves releases, reads the release repository
+//! and the database's log, and saves keys.
+//!
+//! Also provides the leader's probe of other hosts' databases. Parameters named `origins` are the
+//! URL prefixes from which the cluster allows downloads.
 
 use std::error::Error as _;
 use std::path::PathBuf;
@@ -46,6 +49,7 @@ static ARCHIVE_LOCK: Mutex<()> = Mutex::const_new(());
 const SIZE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 pub struct DaemonHost {
+    /// The readiness that this host reports to load balancers.
     pub switch: ReadinessSwitch,
     pub places: HostPaths,
     /// The addresses in the current configuration.
@@ -58,7 +62,8 @@ pub struct DaemonHost {
     pub log_command: Option<String>,
     /// Runs the host checks of `doctor` and returns the problems. Blocking.
     pub doctor: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
-    /// `None` if the adapter cannot be built, which stops the daemon elsewhere.
+    /// Supplies the data-loss warnings for a plan preview. `None` if the database adapter cannot be
+    /// built, in which case the daemon fails to start anyway.
     pub data: Option<DataPreview>,
 }
 
@@ -83,6 +88,8 @@ impl LocalHost for DaemonHost {
                     None => error.to_string(),
                 }),
             };
+            // A read past the end returns only the size, which shows whether this host has the
+            // release.
             let piece = self
                 .read_chunk(archive.unwrap_or(request.sha256), OFFSET_PAST_END)
                 .await;
@@ -143,6 +150,7 @@ impl LocalHost for DaemonHost {
                     download_binary(&client, &url, &artifacts, &archive, &limits).await?;
                 archive::program(downloaded.path, archive, installed).await
             });
+            // `Ok(None)` tells the caller that the download is still running.
             match timeout(ARCHIVE_WAIT, fetching).await {
                 Ok(Ok(Ok(program))) => Ok(Some(program)),
                 Ok(Ok(Err(Error::Busy { .. }))) | Err(_) => Ok(None),
@@ -229,6 +237,7 @@ impl LocalHost for DaemonHost {
 }
 
 impl DaemonHost {
+    /// Returns whether this host serves releases to other members, which it does by default.
     fn shares(&self) -> bool {
         self.places.fetch_config.shares.unwrap_or(true)
     }

@@ -3,8 +3,9 @@
 //! `serve` assembles the Raft member, the control plane, the host agent and the listeners from the
 //! configuration. Their logic is in their own modules.
 //!
-//! `command` is the binary's entry point. It runs the local subcommands, such as `adopt`, `doctor`,
-//! `cluster init` and `cluster join`, and passes the others to `cli`.
+//! `adopt`, `bootstrap` (`cluster init` and `cluster join`), `doctor`, `leave` and `recover`
+//! implement the local subcommands. The root crate's `src/daemon/command` calls them and prints
+//! their results.
 
 pub mod adopt;
 pub mod bootstrap;

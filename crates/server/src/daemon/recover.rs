@@ -1,8 +1,9 @@
 //! Implements `cluster recover`, which makes this host the only voter after a majority of the
 //! members is permanently lost.
 //!
-//! Every step can be repeated, and `member.json` is written last, so an interrupted recovery can be
-//! run again.
+//! A recovery increments the cluster's incarnation number and issues this member a certificate for
+//! the new incarnation. Every step can be repeated, and `member.json` is written last, so an
+//! interrupted recovery can be run again.
 
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
@@ -31,6 +32,7 @@ pub struct Survivor {
     credentials: Credentials,
     /// `None` if an interrupted attempt has already recovered the store.
     store: Option<Store>,
+    /// The host name or IP address for this member's new certificate.
     host: String,
     /// Keeps a daemon from running on this host.
     _lock: ExecutorLock,

@@ -1,7 +1,8 @@
 //! Lets a former member join its cluster again, after it was removed or its store was restored from
 //! an older copy.
 //!
-//! The old Raft store is deleted. The database, its supervisor and the binaries are not touched.
+//! The old Raft store is deleted, and the ledger (the host agent's record of its progress) is
+//! reset. The database, its supervisor and the binaries are not touched.
 
 use std::time::Duration;
 use std::{fmt, fs, io};

@@ -1,7 +1,11 @@
 //! The daemon's lifecycle. It opens the stores and starts the Raft member, the listeners and the
-//! host agent. It runs until a signal or a fatal error, and then shuts them down in reverse order.
+//! host agent. It also commits a pending `cluster init` or `cluster recover`. It runs until a
+//! signal or a fatal error, and then shuts down.
 //!
 //! The database keeps running however the daemon stops.
+//!
+//! The ledger is the host agent's durable record of its progress. The ownership marker is a file
+//! next to the database's binary that names the managing cluster.
 
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
@@ -165,6 +169,7 @@ async fn identity(config: &Config, options: &Options) -> Result<Identity, Error>
 /// The running Raft member and the services built on it.
 struct ControlPlane {
     replica: Replica,
+    /// The latest health samples from the hosts.
     evidence: Arc<SampleStore>,
     member_service: Arc<MemberService>,
     /// Keeps the Raft thread alive.
@@ -253,6 +258,7 @@ async fn start_member(
     };
     let (machine, published) = StateMachine::new(fatal.clone());
     let known = published.clone();
+    // Tells Raft whether a member ID belongs to a node that the cluster has admitted.
     let joining = Arc::new(move |id| {
         let state = known.state();
         state.nodes.values().any(|node| node.member.0 == id)
@@ -294,6 +300,7 @@ async fn start_member(
     Ok((consensus, member, published))
 }
 
+/// Returns the default Raft snapshot policy. Test builds can request more frequent snapshots.
 fn raft_snapshot_policy() -> member::RaftSnapshotPolicy {
     let policy = member::RaftSnapshotPolicy::default();
     #[cfg(feature = "testing")]
@@ -410,6 +417,7 @@ async fn complete_bootstrap(
         identity.recovered = false;
         identity.save(data_dir).map_err(Error::Identity)?;
     }
+    // Wait until this member is in the Raft membership. If Raft shuts down first, never return.
     let mut progress = replica.member().watch();
     while !replica.consensus().nodes.contains_key(&identity.member.0) {
         if progress.changed().await.is_err() {
@@ -475,6 +483,7 @@ async fn shutdown_signal() {
     tracing::info!("shutting down; the database keeps running");
 }
 
+/// Returns the paths and download settings with which this host installs releases.
 pub(super) fn executor_paths(config: &Config, dirs: &DataDirectory) -> executor::HostPaths {
     executor::HostPaths {
         install: config.database.install(),

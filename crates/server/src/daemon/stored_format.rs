@@ -1,4 +1,5 @@
-//! Checks, migrates and records the stored format of a data directory.
+//! Checks, migrates and records the stored format of a data directory, which is the version of its
+//! on-disk layout.
 
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_host::files::at;
@@ -11,8 +12,9 @@ use crate::config::Config;
 use crate::control::replica::Replica;
 use crate::migration::{self, Error, HostPaths};
 
-/// Rejects a data directory that a newer release wrote, and migrates one in stored format 1. Every
-/// command calls this before it opens the ledger or the store. Blocking.
+/// Rejects a data directory that a newer release wrote, and migrates one in stored format 1. Call
+/// this before opening the Raft store or the ledger (the host agent's record of its progress).
+/// Blocking.
 pub fn prepare(config: &Config) -> Result<(), Error> {
     let dirs = DataDirectory::of(config);
     for directory in [
@@ -42,8 +44,9 @@ pub fn prepare(config: &Config) -> Result<(), Error> {
     migration::run(&paths, identity.map(|identity| identity.store()))
 }
 
-/// Waits for cluster version 2, then writes the format numbers that older daemons reject. Before
-/// that, an operator must be able to return to the previous release.
+/// Waits until the cluster is at version 2, then writes the format number to the Raft store and the
+/// ownership marker. Older daemons reject that number, so writing it earlier would keep an operator
+/// from returning to the previous release.
 pub async fn record_when_finalized(config: Config, replica: Replica) {
     let mut applied = replica.published().watch_index();
     while replica.state().head.version < Cluster::SECOND {

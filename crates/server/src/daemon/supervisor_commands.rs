@@ -39,8 +39,9 @@ fn can_create_unit() -> bool {
     service && booted && rustix::process::geteuid().is_root()
 }
 
-/// Returns the `systemd-run` command that escapes the daemon's sandbox, if the daemon is a service.
-/// It creates a unit, because a scope would inherit the sandbox.
+/// Returns the `systemd-run` prefix that runs a command outside the daemon's sandbox, or `None`
+/// unless the daemon is a systemd service that runs as root. It creates a service unit, because a
+/// scope unit would inherit the sandbox.
 pub fn transient_unit() -> Option<Vec<OsString>> {
     if !can_create_unit() {
         return None;
@@ -59,7 +60,8 @@ pub fn transient_unit() -> Option<Vec<OsString>> {
     Some(args)
 }
 
-/// Stopping this unit stops the supervisor and leaves the database running.
+/// Completes the `systemd-run` command for the supervisor. With `KillMode=process`, stopping the
+/// unit stops only the supervisor and leaves the database running.
 fn unit_command(mut args: Vec<OsString>, run: &[OsString]) -> Vec<OsString> {
     let pid = std::process::id();
     let started = proc::start_ticks(pid).unwrap_or_default();

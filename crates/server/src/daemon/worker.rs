@@ -38,7 +38,9 @@ pub struct Worker<'a> {
     pub dirs: &'a DataDirectory,
     pub adapter: Arc<Adapter>,
     pub link: Arc<dyn ClusterLink>,
+    /// The readiness that this host reports to load balancers.
     pub switch: ReadinessSwitch,
+    /// The file in which the agent records its progress, so that it can resume after a crash.
     pub ledger: LedgerFile,
     /// The agent's recorded progress, as loaded from `ledger`.
     pub initial_ledger: Ledger,
@@ -76,9 +78,10 @@ impl Worker<'_> {
         );
         let effects = Executor::new(self.ledger, self.adapter, process, link, places, lock);
         let path = self.config_path.to_owned();
+        // Reloads the checks and hooks from the configuration file on each call.
         let read = move || {
             let config = load(&path, std::env::vars()).map_err(|error| {
-                // The lines after the first quote the file, which can contain secrets.
+                // Report only the first line. The others quote the file, which can contain secrets.
                 let first = error.to_string().lines().next().map(str::to_owned);
                 first.unwrap_or_default()
             })?;

@@ -1,4 +1,8 @@
-//! The name, labels and description of every metric. `docs/reference/metrics.md` is generated from it.
+//! The name, labels and description of every metric. `docs/reference/metrics.md` is generated from
+//! it.
+//!
+//! In the released names, `gate` is a safety check, `needs_person` means that an operator must act,
+//! and `in_balancer` means in rotation.
 
 /// A metric family. Its name is a released interface.
 #[derive(Debug)]
@@ -9,6 +13,7 @@ pub struct Metric {
     pub help: &'static str,
 }
 
+/// Defines a `Metric` constant for each entry of the form `CONSTANT "name" [labels] "help";`.
 macro_rules! catalog {
     ($($section:literal { $($constant:ident $name:literal [$($label:literal),*] $help:literal;)* })*) => {
         $($(pub const $constant: Metric = Metric { name: $name, labels: &[$($label),*], help: $help };)*)*

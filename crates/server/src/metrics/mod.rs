@@ -1,7 +1,11 @@
 //! Renders the metrics in the OpenMetrics text format.
 //!
-//! Each scrape computes them from the current state. A daemon reports only its own database, and only the leader
-//! reports what plans are waiting for.
+//! Each scrape computes them from the current state. A daemon reports only its own database, and
+//! only the leader reports waits, which are the conditions that plans are waiting for. A wait whose
+//! code starts with `gate_` is a safety check that blocks a plan.
+//!
+//! Step and wait durations come from `run_ms`, the replicated clock that advances only while the
+//! cluster has a quorum.
 
 pub mod catalog;
 
@@ -26,7 +30,7 @@ use prometheus_client::registry::Registry;
 
 use self::catalog::Metric;
 
-/// The media type of the output of `text`.
+/// The media type of the rendered metrics.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 type Labels = Vec<(&'static str, String)>;
@@ -81,6 +85,7 @@ fn labels<const N: usize>(metric: &Metric, values: [String; N]) -> Labels {
     metric.labels.iter().copied().zip(values).collect()
 }
 
+/// Renders all metrics for one scrape.
 pub fn text(state: &State, input: &ScrapeInput) -> Result<String, fmt::Error> {
     let mut scrape = Scrape(Registry::with_prefix("aegis_updates"));
     add_daemon(&mut scrape, state, input);

@@ -1,12 +1,14 @@
-//! The log entry that makes all members identical after a migration.
+//! The checkpoint: a Raft log entry that makes all members identical after a migration from stored
+//! format 1.
 //!
 //! Daemons stop at different log indexes. One member may have applied an entry with the old build
-//! that another applies with this one, and the two builds record different facts and fields for
-//! it. Their state digests and journal chains would then never match again.
+//! that another applies with this one, and the two builds record different audit events and fields
+//! for it. Their state digests and the hash chains of their audit journals would then never match
+//! again.
 //!
-//! The first leader therefore commits its own state and the end of its journal before it opens its
-//! term, and every member replaces its copy. No committed entry is lost, because the leader has
-//! applied all of them by then.
+//! The first leader therefore commits its own state and the end of its journal before any other
+//! entry of its term, and every member replaces its copy. No committed entry is lost, because the
+//! leader has applied all of them by then.
 
 use std::time::Duration;
 
@@ -21,12 +23,13 @@ use aegis_updates_raft::application::{Applied, Column, Payload, Row};
 use aegis_updates_raft::member::{Member, WriteError};
 use serde::{Deserialize, Serialize};
 
-/// The first byte of the payload.
+/// The first byte of the payload, which distinguishes a checkpoint from other log entries.
 const LAYOUT: u8 = 2;
 
-/// How many entries before the leader's own migration point the journal is replaced.
+/// The journal is replaced starting this many log entries before the index at which the leader
+/// migrated.
 ///
-/// A member whose log ends before that point gets a Raft snapshot, because the leader purged its
+/// A member whose log ends before that index gets a Raft snapshot, because the leader purged its
 /// log there. Any other member is behind only by the entries it had received and not yet applied.
 const JOURNAL_OVERLAP: u64 = 1_000;
 
@@ -54,6 +57,7 @@ pub async fn propose(
     let migrated_at = state.head.migrated_at.unwrap_or_default();
     let journal_from = migrated_at.saturating_sub(JOURNAL_OVERLAP);
     let (from, to) = (Record::key(journal_from, 0), Record::key(u64::MAX, 0));
+    // Read the whole range in ascending order.
     let journal = member.journal(&from, &to, usize::MAX, false);
     let journal = journal.map_err(|error| error.to_string())?;
     // The state is published before its journal rows are written.
@@ -82,13 +86,15 @@ pub async fn propose(
 pub fn apply(state: &mut State, position: Position, payload: &[u8]) -> Result<Applied, String> {
     let checkpoint: Checkpoint = table::decode("checkpoint", payload.get(1..).unwrap_or_default())?;
     if checkpoint.index.checked_add(1) != Some(position.index) {
-        // Adopting it would undo the entries in between. The leader proposes another.
+        // Other entries were committed after the checkpoint was taken, and adopting it would undo
+        // them. Ignore it, and the leader proposes another.
         apply_first_of_term(state, position);
         return Ok(Applied::default());
     }
     let decode =
         |(key, value): &(Base64, Base64)| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
     let row = |column, key, value| Row { column, key, value };
+    // Delete every existing row. A row whose value is `None` is a deletion.
     let unwritten = persistence::take_changed_rows(state)?
         .into_iter()
         .map(|(key, _)| key);

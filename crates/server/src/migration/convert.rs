@@ -1,7 +1,12 @@
-//! Converts format 1 documents to the current types.
+//! Converts documents in stored format 1 to the current types: state rows, log entries, journal
+//! facts (audit events) and the ledger (the host agent's record of its progress).
 //!
 //! Each document is read as a JSON value, edited where the names differ, and then parsed as the
-//! current type. A field that is new in format 2 gets its serde default.
+//! current type. A field that is new in format 2 gets its serde default. The strings in this file
+//! are stored names, which can differ from the Rust names.
+//!
+//! An intent is the leader's instruction to a host, a permit is its short lease to drain or
+//! restart, and an observation is a host's report.
 
 use aegis_updates_core::base::msgpack;
 use aegis_updates_core::base::version::Cluster;
@@ -49,7 +54,8 @@ pub fn state(rows: Vec<Stored>) -> Result<Option<Vec<Stored>>, String> {
         let key = String::from_utf8_lossy(&key);
         let row: Value = decode(&key, &bytes)?;
         add_row(&mut state, &key, row).map_err(|error| format!("row {key}: {error}"))?;
-        // The head is the first row in key order that format 1 has.
+        // The `head` row holds the version, and in format 1 it sorts first. A converted store is
+        // therefore detected before any other row is parsed.
         if state.head.version > Cluster::FIRST {
             return Ok(None);
         }

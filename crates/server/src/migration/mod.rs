@@ -72,6 +72,7 @@ pub fn run(paths: &HostPaths<'_>, member: Option<Identity>) -> Result<(), Error>
         })?;
         store::raise_format(paths.raft).map_err(at("record the stored format in", paths.raft))?;
     }
+    // Format 2 no longer uses this file.
     files::remove_durably(&paths.raft.join("acknowledged"))?;
     if let Some(ledger) = ledger {
         LedgerFile::new(paths.ledger, paths.supervisor).save(&ledger)?;
@@ -89,6 +90,7 @@ pub fn run(paths: &HostPaths<'_>, member: Option<Identity>) -> Result<(), Error>
 fn read_ledger(directory: &Path) -> Result<Option<Ledger>, files::Error> {
     let path = directory.join("ledger.json");
     let stored = json_file::read::<Value>(&path)?;
+    // Only a format 2 ledger has a checksum.
     let unconverted = stored.filter(|ledger| ledger.get("sha256").is_none());
     let converted = unconverted.map(convert::ledger).transpose();
     converted.map_err(|error| at("migrate", &path)(io::Error::other(error)))

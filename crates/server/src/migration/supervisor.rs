@@ -1,4 +1,7 @@
-//! Hands a running database from the format 1 supervisor to the current one.
+//! Hands a running database from the supervisor of stored format 1 to the current one.
+//!
+//! The supervisor is the process that starts the database and restarts it after a crash. Format 1
+//! calls it the `resident`.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
@@ -31,8 +34,10 @@ struct Status {
 /// `database.json` in format 1.
 #[derive(Deserialize)]
 struct ProcessRecord {
+    /// The database's process, if one was running.
     life: Option<ProcessIdentity>,
     sessions: Vec<u32>,
+    /// Identifies the boot during which the record was written.
     boot: String,
 }
 
@@ -64,8 +69,10 @@ pub fn take_over(old: &Path, new: &Path) -> Result<(), Error> {
     json_file::write(&path, &state)
 }
 
-/// Uses SIGKILL, because on SIGTERM the old supervisor stops the database. The database has its
-/// own session and writes to a file, so it is not affected.
+/// Kills the old supervisor, if it is running, and waits for it to exit.
+///
+/// Uses SIGKILL, because on SIGTERM the old supervisor stops the database. The database has its own
+/// session and writes to a file, so it is not affected.
 fn kill_old_supervisor(directory: &Path) -> io::Result<()> {
     let status = match call(directory, &json!({ "verb": "status" })) {
         Err(error)
@@ -80,7 +87,8 @@ fn kill_old_supervisor(directory: &Path) -> io::Result<()> {
     };
     let process = ProcessIdentity::from_pid(status.resident_pid);
     if status.stopping {
-        // A new supervisor would send a second SIGTERM, which can interrupt the database's save.
+        // Wait for the stop to finish. Otherwise the new supervisor would send a second SIGTERM,
+        // which can interrupt the database's save.
         let timeout_ms = STOP_TIMEOUT.as_millis();
         call(
             directory,
@@ -98,6 +106,7 @@ fn kill_old_supervisor(directory: &Path) -> io::Result<()> {
     File::open(directory.join("resident.lock"))?.lock()
 }
 
+/// Sends one request to the old supervisor's socket and returns the status in its response.
 fn call(directory: &Path, request: &Value) -> io::Result<Status> {
     let mut stream = UnixStream::connect(directory.join("resident.sock"))?;
     stream.set_read_timeout(Some(STOP_TIMEOUT + RESPONSE_TIMEOUT))?;

@@ -98,6 +98,7 @@ fn source(provenance: &Option<Provenance>) -> String {
     )
 }
 
+/// Formats whether the release can be rolled. The argument is the reason why it cannot, if any.
 fn format_rollable(not_for_us: &Option<String>) -> String {
     match not_for_us {
         Some(why) => format!("no: {why}"),

@@ -1,5 +1,8 @@
-//! The `release` commands for operators: trust a repository, and list, upload, import and
-//! quarantine releases. The commands for publishers are in `sign`.
+//! The `release` commands for operators: trust a repository, and list, inspect, upload, export,
+//! import and quarantine releases. The commands for publishers are in `sign`.
+//!
+//! To roll a release is to install it with a rolling update. The API field `not_for_us` is the
+//! reason why this cluster cannot roll a release.
 
 mod inspect;
 
@@ -215,6 +218,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     if let (Some(url), Some(_)) = (&response.url, &response.unreachable) {
         note!("failed to read {url}; showing the last known releases");
     }
+    // The first ten characters of an RFC 3339 time are the date.
     if let Some(ends) = response.expires_at.as_ref().and_then(|ends| ends.get(..10)) {
         note!("the repository's signatures expire on {ends}");
     }

@@ -126,6 +126,7 @@ pub fn check_binary_or_archive(file: &Path) -> Result<(), String> {
     }
 }
 
+/// Signs the release, adds it to the repository and returns the message to print.
 pub async fn add(args: AddArgs) -> Result<String, String> {
     check_binary_or_archive(&args.file)?;
     let certificates: Result<_, String> = args

@@ -2,7 +2,12 @@
 //!
 //! The summary contains a verdict (the cluster's overall state, such as OK or ATTENTION), the state
 //! of each node, and a list of waits. A wait is a condition that the cluster is waiting on or
-//! reporting, with the commands that resolve it.
+//! reporting, with the commands that resolve it. A `Passing` wait is transient, and an `Offer` is
+//! informational.
+//!
+//! In the API's types, `GoingBack`, `back` and `taken_back_by` refer to a rollback, and `beside`
+//! lists the other active plans. The names of the public functions are part of the released library
+//! API.
 
 mod nodes;
 
@@ -106,6 +111,7 @@ pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
     let mut lines = wrapped(&headline(summary), WIDTH, "    ");
     if coloured && let Some(first) = lines.first_mut() {
         let word = word(summary.verdict);
+        // ANSI colour codes: 32 is green, 31 is red and 33 is yellow.
         let colour = match summary.verdict {
             Verdict::Ok => "32",
             Verdict::Attention | Verdict::NoQuorum => "31",
@@ -373,6 +379,7 @@ fn capitalize(text: &str) -> String {
 fn render_remedies(help: &[Help]) -> Vec<String> {
     let width = help.iter().map(|help| help.when.chars().count()).max();
     let width = width.unwrap_or(0) + 1;
+    // A line has an indent of 4, the label, a gap of 2 and the command.
     let fits = help
         .iter()
         .all(|help| 4 + width + 2 + help.command.len() <= WIDTH);

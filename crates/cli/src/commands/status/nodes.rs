@@ -11,6 +11,7 @@ const MAX_UNGROUPED_NODES: usize = 15;
 /// In a larger cluster, groups of up to this many nodes are still listed individually.
 const MAX_EXPANDED_GROUP: usize = 3;
 
+/// Renders the node list as aligned columns: name, version and current activity.
 pub fn lines(nodes: &[NodeState]) -> Vec<String> {
     let rows = if nodes.len() <= MAX_UNGROUPED_NODES {
         nodes.iter().map(row).collect()
