@@ -29,9 +29,9 @@ pub struct Step {
 pub enum Phase {
     /// Trust both the old and the new CA. Voters receive the new CA's key.
     Trust,
-    /// Present a certificate issued by the new CA.
+    /// Present a certificate issued by the new CA. Stored as `show`.
     Show,
-    /// Trust only the new CA.
+    /// Trust only the new CA. Stored as `drop`.
     Drop,
 }
 

@@ -4,6 +4,9 @@
 //! reject older generations. An intent that disrupts the node comes with a *grant*, the leader's
 //! decision to allow that. The host must also obtain a *permit* immediately before each disruptive
 //! step.
+//!
+//! A hard fork is an update whose old and new versions must never run together. Soaking is the last
+//! step of an update, in which the host watches the new binary for a while.
 
 use std::collections::BTreeSet;
 
@@ -92,6 +95,7 @@ pub enum Goal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantInfo {
     pub term: u64,
+    /// On the replicated run clock, which nearly stops while the cluster has no quorum.
     pub run_ms: u64,
     /// Whether the node was healthy at the time of the grant.
     pub was_healthy: bool,
@@ -107,7 +111,7 @@ pub struct Evidence {
 }
 
 /// A summary that replaces the `Evidence` of healthy nodes in a large cluster, to keep grants
-/// small. It covers every node that has no `Evidence` of its own and is not in `unheard`.
+/// small. It covers every node that has no `Evidence` of its own and is not in `without_sample`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OthersHealthy {
     /// A digest of the covered nodes' names. If nodes joined or left between the proposal and its

@@ -2,6 +2,10 @@
 //!
 //! The row tracks the node's *intent* (desired state), the *permits* (leases for disruptive steps)
 //! that its host holds, and its *slot* (share of the disruption budget).
+//!
+//! Each intent has a *generation*, a number that increases with every intent. The *commit point* is
+//! the node's restart permit, after which only a rollback undoes the update. A *hard fork* is an
+//! update that stops every database before it starts any.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +35,7 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Digest>,
     /// The node is observe-only: it was adopted but not armed, so its database is never touched.
+    /// Stored as `watched`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "watched")]
     pub observe_only: bool,
@@ -77,6 +82,8 @@ pub struct Slot {
     /// The binary that the database was running when it got the slot. If it still runs that binary,
     /// it counts as untouched.
     pub ran: Option<Digest>,
+    /// When the node got the slot, on the replicated run clock, which nearly stops without a
+    /// quorum.
     pub since_run_ms: u64,
 }
 

@@ -2,6 +2,10 @@
 //!
 //! Each report refers to a *generation*, which identifies one intent (desired state) of the node.
 //! Reports are numbered in the host's durable ledger, so sending one twice is harmless.
+//!
+//! The ledger is the host's on-disk record of its progress. A *permit* is the lease that a host
+//! needs before a disruptive step, and a hard fork is an update that stops every database before it
+//! starts any.
 
 use serde::{Deserialize, Serialize};
 
@@ -56,7 +60,7 @@ pub enum Report {
     /// Findings of the data checks. `pause` is set if replicated writes were dropped.
     Data { notes: Vec<String>, pause: bool },
     /// The newest generation ended with this result, and no older one is running on the host.
-    /// `acted` is set if the generation acted on its restart permit.
+    /// `used_restart_permit` is set if the generation acted on its restart permit.
     Answered { answer: IntentResult, acted: bool },
     /// An event outside any generation, such as an external change or an action taken while
     /// isolated.

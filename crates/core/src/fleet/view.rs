@@ -1,6 +1,9 @@
 //! One member's current view of Raft and of each host's health.
 //!
 //! The view is held in memory and never replicated. Old samples count as unknown.
+//!
+//! The leader uses the view to decide on grants, which allow a plan to disrupt a node. A generation
+//! identifies one version of a node's desired state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,6 +4,12 @@
 //! The `facts!` macro requires each fact to declare its fields, the plan and node that it concerns
 //! (`about`), and its message for operators. Facts are hash-chained in their serialized form, so
 //! their stored names must not change.
+//!
+//! Stored names therefore differ from the usual terms in places: `Kept` means stored, `Answered` is
+//! a host's result, `CutOff` and `HeardAgain` mean unreachable and reachable, and a `Gate` is a
+//! safety check. A *grant* lets a plan disrupt a node and gives it a *slot*, one unit of
+//! `max_unavailable`. A *permit* is the lease for one disruptive step, and a *generation*
+//! identifies one version of a node's desired state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -152,6 +158,7 @@ say!("{node} is labelled {}", labels.join(", "))
         about () => say!("release {version} was removed from quarantine");
     RollsHeld { reason: String, until_wall_ms: u64 }
         about () => say!("rolls were put on hold: {reason}");
+    /// `of` lists the holders whose holds were released.
     HoldReleased { of: Vec<String> }
         about () => say!("the hold by {} was released", of.join(" and "));
     ScopeKept {
@@ -216,6 +223,8 @@ say!("plan {plan}: check `{gate}` was overridden")
 
     Preflight { plan: PlanId, node: NodeName, running: Database, rollback_target: Binary }
         about (plan, node) => None;
+    /// `first` is set if this grant gave the node its slot. `evidence` and `others` are the health
+    /// samples that it was based on.
     Granted {
         plan: PlanId,
         node: NodeName,

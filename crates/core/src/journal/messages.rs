@@ -1,5 +1,8 @@
 //! Helpers that build the operator-facing messages of journal facts (audit events) in
 //! `journal::fact`.
+//!
+//! A roll is a rolling update, and a scope is a named group of nodes. Statuses and results arrive
+//! as strings, because facts store their names.
 
 use std::collections::BTreeSet;
 
@@ -143,6 +146,7 @@ pub fn describe_invalidation(keys: &[String], epoch: u64) -> String {
     }
 }
 
+/// Joins up to three names with "and", and abbreviates a longer list.
 pub fn names(nodes: &[NodeName]) -> String {
     let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
     match names.len() {

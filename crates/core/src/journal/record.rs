@@ -1,5 +1,7 @@
 //! Journal records. A record is one fact (audit event) with its log position, timestamps, actor and
 //! reason, linked to the previous record by a hash.
+//!
+//! This file also has the helpers that shorten and match a record's actor.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -17,6 +19,7 @@ pub struct Record<F = Fact> {
     pub index: u64,
     pub ordinal: u32,
     pub term: u64,
+    /// The replicated run clock, which nearly stops while the cluster has no quorum.
     pub run_ms: u64,
     pub wall_ms: u64,
     /// A kind and a name, such as `token alice`, `person anna@db1`, `host db1` or `member db1`.

@@ -22,7 +22,7 @@ pub struct Approval {
     pub wall_ms: u64,
 }
 
-/// Returns the text that an approver signs. It binds the approval to the cluster, the plan's
+/// Returns the text that an approver signs. It binds the approval to the cluster, the plan and its
 /// revision, the release and the data policy.
 pub fn statement(
     cluster: &str,

@@ -1,4 +1,7 @@
 //! Tracks a plan's effect on availability: how many nodes were out of rotation, and for how long.
+//!
+//! A node is out of rotation while it receives no client traffic. `run_ms` is the replicated run
+//! clock, which nearly stops while the cluster has no quorum.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

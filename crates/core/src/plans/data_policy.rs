@@ -1,4 +1,8 @@
 //! What an operator allows a plan to do to the database's data.
+//!
+//! The data checks look for data that an update or rollback would lose. They include a rehearsal,
+//! which runs the release on a copy of the data. A data model is one kind of data in the database,
+//! such as `documents`.
 
 use std::collections::BTreeSet;
 
@@ -48,6 +52,7 @@ impl DataPolicy {
         })
     }
 
+    /// Returns the policy of an automatic rollback.
     pub fn recovery() -> Self {
         Self {
             recovery: true,

@@ -1,5 +1,9 @@
 //! The timeouts, waiting periods and retry counts for the steps of one node's update. The host
 //! enforces them on its own clock.
+//!
+//! Staging fetches and verifies the binary. Draining takes the node out of client rotation, and
+//! rejoining returns it. Soaking watches the new binary for a while before the node counts as
+//! updated.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -137,7 +141,7 @@ mod tests {
         );
     }
 
-    /// A corrupted ledger file on a host can contain arbitrarily large durations.
+    /// A corrupted progress file on a host can contain arbitrarily large durations.
     #[test]
     fn soaking_max_saturates() {
         let endless = Deadlines {

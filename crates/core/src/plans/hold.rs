@@ -1,5 +1,5 @@
-//! A hold: an operator's temporary stop on all rolls, for example during an incident or a holiday.
-//! Rollbacks are exempt.
+//! A hold: an operator's temporary stop on all rolling updates, restarts and drains, for example
+//! during an incident or a holiday. Rollbacks are exempt.
 
 use serde::{Deserialize, Serialize};
 

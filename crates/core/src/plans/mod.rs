@@ -6,8 +6,8 @@
 //! reject invalid transitions. The other modules define the remaining parts of a plan, such as its
 //! safety checks, update window and approvals.
 //!
-//! This module does not depend on the Raft log, on nodes' desired state or on a clock. `machine`
-//! applies the transitions, and `decision` chooses the next one.
+//! This module does not depend on the Raft log, on nodes' desired state or on a clock.
+//! `state_machine` applies the transitions, and `decision` chooses the next one.
 
 pub mod approval;
 pub mod cost;

@@ -1,11 +1,15 @@
 //! A plan and its state machine.
 //!
 //! A plan is one rolling operation: an update, a restart, a drain or a rollback. Each transition is
-//! a method named for its event. Fields ending in `_run_ms` use the cluster's replicated run clock.
+//! a method named for its event. The exception is `rollback`, whose event name is `turn` in `EDGES`
+//! and in errors.
 //!
 //! There are two ways to roll back. An active plan changes its own status to `RollingBack`. A plan
 //! that has ended is undone by a new plan of kind `Rollback`, which moves forward to the old
 //! binaries.
+//!
+//! Fields ending in `_run_ms` use the replicated run clock, which nearly stops while the cluster
+//! has no quorum. A hard fork is an update whose old and new versions must never run together.
 
 use std::collections::BTreeSet;
 
@@ -111,11 +115,12 @@ pub struct Plan {
     /// The most recent edits, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub edits: Vec<Edit>,
-    /// Whether a node has had a restart permit for an irreversible release, which rules out a
+    /// Whether a node was permitted to restart on an irreversible release, which rules out a
     /// rollback.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub past_no_return: bool,
-    /// The identity epoch in which the plan was created, if it must not start in a later one.
+    /// The identity epoch in which the plan was created, if it must not start in a later one. That
+    /// epoch advances when the members, administrators or trusted repository change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch_fence: Option<u64>,
     /// The state snapshot taken before the first node is updated, if the strategy requires one.
@@ -175,6 +180,7 @@ impl Plan {
         )
     }
 
+    /// Pauses the plan. `quorum_lost` records that a loss of quorum preceded the pause.
     pub fn pause(&mut self, quorum_lost: bool) -> Result<(), InvalidPlanTransition> {
         let of = match self.status {
             Status::InProgress => Direction::Forward,
@@ -379,6 +385,7 @@ impl Plan {
         self.strategy.hard_fork && others.any(|(_, other)| !is_verified(&other.status))
     }
 
+    /// Returns whether no node is still waiting to fetch and verify its binary.
     pub fn all_staged(&self) -> bool {
         self.nodes.values().all(|node| {
             !matches!(

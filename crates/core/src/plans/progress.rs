@@ -2,8 +2,11 @@
 //!
 //! Each transition is a method of `Status`, named for its event, that returns the new status or an
 //! error. A *grant* is the leader's decision to disrupt the node, and a *permit* is the lease that
-//! its host then needs for each disruptive step. Fields ending in `_run_ms` use the cluster's
-//! replicated run clock.
+//! its host then needs for each disruptive step. *Staging* fetches and verifies the binary, and
+//! *soaking* watches the new binary before the node counts as updated.
+//!
+//! Fields ending in `_run_ms` use the replicated run clock, which nearly stops while the cluster
+//! has no quorum.
 
 use std::fmt;
 
@@ -172,7 +175,8 @@ pub struct Progress {
     /// The binary that this node should run, if the plan has no release of its own, as in a
     /// rollback plan. `None` in an update.
     pub target: Option<Binary>,
-    /// Whether a drain permit of this plan was accepted for the node.
+    /// Whether a permit of this plan was accepted for the node. The first one lets it leave
+    /// rotation.
     pub permitted: bool,
     /// The furthest point that the update has reached. Steps that are repeated after a revert do
     /// not count as progress of the plan.

@@ -1,5 +1,5 @@
 //! The release source: a URL template, such as `https://host/{version}/aegis-server`, that lets an
-//! operator roll a version without giving its URL.
+//! operator update to a version without giving its URL.
 
 use semver::Version;
 
@@ -15,6 +15,7 @@ pub fn url_for(source: &str, version: &Version) -> String {
 /// Validates a template when it is set. A URL outside the allowlist would otherwise fail with every
 /// plan.
 pub fn check(source: &str, origins: &Origins) -> Result<(), NotAllowed> {
+    // Any version will do as a sample.
     let url = url_for(source, &Version::new(1, 0, 0));
     if !source.contains(PLACEHOLDER) {
         return Err(NotAllowed {

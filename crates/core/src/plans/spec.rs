@@ -98,8 +98,9 @@ impl Release {
     }
 }
 
-/// When a drained node automatically returns to rotation. `run_ms` is on the cluster's run clock.
-/// An isolated host compares `wall_ms` with its own clock instead.
+/// When a drained node automatically returns to rotation. `run_ms` is on the replicated run clock,
+/// which nearly stops without a quorum. An isolated host compares `wall_ms` with its own clock
+/// instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainExpiry {
     pub run_ms: u64,

@@ -15,7 +15,7 @@ pub enum Direction {
 pub enum Status {
     Pending,
     InProgress,
-    /// `of` is the direction in which the plan was moving. `quorum_lost` is set if quorum was lost
+    /// `direction` is the one in which the plan was moving. `quorum_lost` is set if quorum was lost
     /// before or during the pause.
     Paused {
         of: Direction,

@@ -1,5 +1,8 @@
 //! The settings that control how a plan runs: its disruption budget, node order, deadlines and
 //! failure handling.
+//!
+//! The disruption budget is `max_unavailable`. A handoff is the leadership transfer that precedes
+//! the update of the leader's node.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -129,7 +132,7 @@ pub enum OnHandoffFailure {
     Pause,
 }
 
-/// The typical time to stop, start and verify a database. The real one takes four to five seconds.
+/// The typical time to stop, start and verify a database. Measurements show four to five seconds.
 const TYPICAL_RESTART: Millis = Millis::seconds(5);
 
 impl Default for Strategy {

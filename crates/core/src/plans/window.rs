@@ -1,5 +1,5 @@
 //! Update windows: weekly periods in UTC, such as `sat,sun 02:00-04:00`. They limit when a plan may
-//! update nodes and when releases are rolled automatically.
+//! update nodes and when automatic updates start. Every `wall_ms` is a Unix time in milliseconds.
 
 use std::fmt;
 use std::str::FromStr;
@@ -97,6 +97,7 @@ impl FromStr for Window {
     }
 }
 
+/// Parses `HH:MM` into minutes since midnight.
 fn minute(text: &str) -> Option<u64> {
     let (hour, minute) = text.split_once(':')?;
     let (hour, minute): (u64, u64) = (hour.parse().ok()?, minute.parse().ok()?);

@@ -24,6 +24,11 @@
 //! ```
 //!
 //! A fact is an audit event for the journal. A `Refusal` is the rejection of a command.
+//!
+//! `state.head` is the cluster metadata. Its run clock (`run_ms`) nearly stops without a quorum. A
+//! tick is the leader's periodic entry. The write fence blocks operator changes while the members
+//! hash the state for a state snapshot. Invariants such as I19 are defined in
+//! `docs/internals/invariants.md`.
 
 use super::commands::access::replace_admin;
 use super::commands::{Apply, Class, Command, Proposer};
@@ -133,7 +138,7 @@ pub fn apply_first_of_term(state: &mut State, position: Position) {
 }
 
 /// Applies a Raft configuration entry. A completed change to the set of members starts a new
-/// identity epoch.
+/// identity epoch, which is the period during which the members and administrators stay the same.
 pub fn apply_membership(
     state: &mut State,
     position: Position,
@@ -236,6 +241,7 @@ fn raise_alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
     for id in state.live_plan_ids() {
         // This fails only for a plan that is already paused.
         let _ = transition_plan(state, context, id, |plan| {
+            // `false`: quorum was not lost.
             plan.pause(false)?;
             plan.detail = Some(text.alarm(detail));
             Ok(())

@@ -1,8 +1,8 @@
-//! Counts a plan's approvals and checks that it has enough to start (I16).
+//! Counts a plan's approvals and checks that it has enough to start.
 //!
 //! The cluster settings require a number of approvals. A scope (a named group of nodes) can also
 //! require specific approvers. Only updates need approval, so a rollback never waits for an
-//! approver.
+//! approver. See invariant I16 in `docs/internals/invariants.md`.
 
 use std::collections::BTreeSet;
 

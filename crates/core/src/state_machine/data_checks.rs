@@ -1,4 +1,9 @@
 //! The replicated side of the data checks: which policy a host applies, and what it reports.
+//!
+//! The data checks look for data that an update or rollback would lose. They include a rehearsal,
+//! which runs the release on a copy of the data during staging (fetching the release). An intent is
+//! a node's desired state. A grant lets a plan disrupt a node, and gives it a slot in the
+//! `max_unavailable` budget.
 
 use super::apply::Context;
 use super::refusal::Refusal;
@@ -22,7 +27,7 @@ pub fn policy(plan: &Plan, node: &NodeName, is_rolled_back: bool) -> Option<Data
         .filter(|_| plan.backup_to_restore(node).is_none())?;
     Some(match (is_rolled_back, plan.is_manual_rollback) {
         (false, _) => policy.clone(),
-        // A loss that was accepted for the roll is not accepted for its rollback.
+        // A loss that was accepted for the update is not accepted for its rollback.
         (true, true) => plan.rollback_data.clone().unwrap_or_default(),
         (true, false) => DataPolicy::recovery(),
     })
@@ -52,6 +57,7 @@ pub fn record(
         return Ok(());
     }
     transition_plan(state, context, id, |plan| {
+        // `false`: quorum was not lost.
         plan.pause(false)?;
         plan.detail = Some(format!(
             "{node} is missing replicated writes, because its write store was full"

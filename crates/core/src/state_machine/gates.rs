@@ -3,10 +3,12 @@
 //!
 //! A grant lets a plan disrupt one node, and gives that node a slot: one unit of the
 //! `max_unavailable` budget. The leader runs these checks before it proposes a grant, and every
-//! member runs them again when it applies the grant. The leader repeats `databases` before a
-//! permit. All callers share these functions, so they cannot disagree.
+//! member runs them again when it applies the grant. The leader repeats `check_min_available`
+//! before a permit, the lease that a host needs for each disruptive step. All callers share these
+//! functions, so they cannot disagree.
 //!
-//! The checks that only the leader can run are in `decision::gates`.
+//! The checks that only the leader can run are in `decision::gates`. Invariants such as I2 are
+//! defined in `docs/internals/invariants.md`.
 
 use super::hold_gates;
 use super::preconditions::snapshot_gate;

@@ -1,5 +1,8 @@
 //! Consistency checks that need only the cluster state. Tests run them after applying an entry or
 //! loading a state.
+//!
+//! An intent is a node's desired state, and its generation is its version. A slot is one unit of
+//! the `max_unavailable` budget, and a permit is a host's lease for a disruptive step.
 
 use std::fmt;
 
@@ -78,6 +81,7 @@ pub fn check(state: &State) -> Vec<Violation> {
     violations
 }
 
+/// Checks the active plans for shared nodes, an exceeded budget and a missing rollback cause.
 fn live(state: &State, violations: &mut Vec<Violation>) {
     let live = || state.plans.values().filter(|plan| plan.status.is_active());
     for second in live() {

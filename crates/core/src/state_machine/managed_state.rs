@@ -1,8 +1,8 @@
 //! The operator-managed part of the cluster state: settings, plans, tokens, the trusted repository,
-//! quarantines, scopes and minimum cache epochs.
+//! quarantines, scopes and minimum cache epochs (floors).
 //!
-//! A state snapshot certifies these rows, a cluster-state backup contains them, and a new cluster
-//! can import them. Host reports and clocks are not included.
+//! A state snapshot is a digest of these rows that a majority signs. A cluster-state backup
+//! contains the rows, and a new cluster can import them. Host reports and clocks are not included.
 
 use serde::{Deserialize, Serialize};
 

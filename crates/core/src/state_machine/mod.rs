@@ -1,8 +1,8 @@
 //! The replicated state machine: the cluster state, the commands that change it, and `apply`.
 //!
 //! Every member applies the same committed Raft entries in the same order, and must reach the same
-//! state and journal (I14). Code in this module is therefore deterministic: it reads no clock,
-//! disk, socket or random source. Time and health samples arrive inside the entries. It also never
+//! state and journal. Code in this module is therefore deterministic: it reads no clock, disk,
+//! socket or random source. Time and health samples arrive inside the entries. It also never
 //! panics, because an entry that caused a panic would crash every member, and again after each
 //! restart.
 //!
@@ -14,7 +14,8 @@
 //! short lease that the host needs before each disruptive step; `permits` holds the checks for
 //! that.
 //!
-//! See `docs/internals/cluster-state.md` and `docs/internals/slots-and-permits.md`.
+//! See `docs/internals/cluster-state.md`, `docs/internals/slots-and-permits.md` and
+//! `docs/internals/invariants.md`.
 
 pub mod apply;
 pub mod approvals;

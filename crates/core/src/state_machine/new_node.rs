@@ -24,8 +24,9 @@ pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, new_nod
         .cluster
         .as_ref()
         .map_or(1, |cluster| cluster.incarnation);
-    // Start at the applied index. If the node reuses a name, its generation is then newer than any
-    // that the old host may still hold.
+    // The generation is the version of the node's desired state. Start it at the applied index, so
+    // that a node that reuses a name has a newer generation than any that the old host may still
+    // hold.
     let number = state.head.applied;
     let node = Node {
         name: name.clone(),

@@ -1,8 +1,8 @@
-//! The point of no return of an irreversible release, which is its plan's first restart permit
-//! (I21).
+//! The point of no return of an irreversible release. A plan passes it with its first restart
+//! permit, the lease that lets a host swap the binary and restart its database.
 //!
 //! From that entry on, a database may have converted its data, so an older binary must not be
-//! started on it.
+//! started on it. See invariant I21 in `docs/internals/invariants.md`.
 
 use std::collections::BTreeSet;
 
@@ -48,8 +48,8 @@ pub fn passed(state: &State) -> impl Iterator<Item = &Release> {
     plans.filter_map(|plan| plan.release.as_ref())
 }
 
-/// Returns an installed irreversible release that is newer than `older`, which therefore cannot
-/// read its data.
+/// Returns an installed irreversible release that is newer than `older`, if any. `older` cannot
+/// read the data that such a release converted.
 pub fn newer_irreversible_release<'a>(state: &'a State, older: &Release) -> Option<&'a Release> {
     let is_installed = |release: &Release| {
         let mut nodes = state.nodes.values();

@@ -73,7 +73,7 @@ pub fn cluster_version(key: &str, row: &[u8]) -> Result<version::Cluster, String
     decode::<VersionOnly>(key, row).map(|row| row.version)
 }
 
-/// Returns a digest of the whole state. It is equal on all members at the same applied index (I14).
+/// Returns a digest of the whole state. It is equal on all members at the same applied index.
 pub fn digest(state: &State) -> Result<Digest, String> {
     Ok(digest_of(all_rows(state)?))
 }

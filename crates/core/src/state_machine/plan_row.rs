@@ -31,6 +31,8 @@ impl Row for Plan {
         self.nodes.len() > NODES_IN_ROW_MAX
     }
 
+    /// Writes a small plan whole. For a large plan, writes it without its nodes, followed by the
+    /// node rows that were added, changed or removed.
     fn changes(before: Option<&Self>, now: Option<&Self>) -> Result<Vec<Change>, String> {
         let mut bare = now.filter(|plan| plan.has_parts()).cloned();
         let nodes = bare

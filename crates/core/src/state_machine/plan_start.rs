@@ -1,5 +1,9 @@
 //! Creates and starts plans, and checks whether a plan can start now. Used by every command that
 //! does either.
+//!
+//! Starting a plan gives each node an intent (desired state) with a new generation (version). A
+//! slot is one unit of the `max_unavailable` budget. A hard fork is an update whose old and new
+//! versions must never run together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +36,7 @@ pub fn add_plan(
     state.head.next_plan += 1;
     let id = PlanId(state.head.next_plan);
     let version = release.as_ref().map(|release| release.version.to_string());
+    // Hard forks and irreversible plans must start before the members or administrators change.
     let is_fenced = release
         .as_ref()
         .is_some_and(|release| strategy.hard_fork || release.prevents_rollback());
@@ -148,6 +153,7 @@ pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refus
     let hard_fork = plan.strategy.hard_fork;
     let hooks = plan.strategy.hooks.clone();
     let restore = plan.backup_to_restore(name);
+    // `false`: the node is not being rolled back.
     let data = data_checks::policy(plan, name, false);
     let restart = plan.kind == Kind::Restart;
     let node = state.node_mut(name)?;

@@ -2,6 +2,11 @@
 //!
 //! Depending on the plan, the cluster must still match the preview, the identity epoch must not
 //! have changed, and a state snapshot with database backups must be complete.
+//!
+//! The preview is the dry run that the operator confirmed. The identity epoch counts changes to the
+//! members, administrators and trusted repository. A state snapshot is a majority-signed digest of
+//! the cluster state. A grant is the leader's decision to disrupt a node, and a hard fork is an
+//! update whose old and new versions must never run together.
 
 use std::collections::BTreeSet;
 
@@ -93,6 +98,7 @@ pub fn take_snapshot(
             state.plan_mut(plan.id)?.snapshot = None;
             let detail = state.stored_text().snapshot_failed(why);
             return transition_plan(state, context, plan.id, |plan| {
+                // `false`: quorum was not lost.
                 plan.pause(false)?;
                 plan.detail = Some(detail);
                 Ok(())

@@ -1,5 +1,5 @@
-//! Applies a loss of the Raft quorum or the database quorum to active plans. See
-//! `docs/internals/quorum-loss.md`.
+//! Applies a loss of quorum to active plans. The Raft quorum is lost if the voters cannot commit,
+//! and the database quorum if too many databases are down. See `docs/internals/quorum-loss.md`.
 
 use super::apply::Context;
 use super::refusal::Refusal;
@@ -46,6 +46,7 @@ pub fn handle_quorum_loss(
                 }
                 OnQuorumLoss::RollbackAll | OnQuorumLoss::Pause => {
                     transition_plan(state, context, id, |plan| {
+                        // `true`: quorum was lost.
                         plan.pause(true)?;
                         plan.detail = Some(format!("quorum was lost ({cause})"));
                         Ok(())
@@ -68,9 +69,10 @@ pub fn handle_quorum_loss(
     }
 }
 
-/// Treats a gap between commits as a quorum loss if it exceeds the grace period.
+/// Treats a gap between commits as a quorum loss if it exceeds the grace period. `gap_description`
+/// describes the gap in the stored cause.
 ///
-/// An ordinary leader change is shorter, and must not cause a rollback (I22).
+/// An ordinary leader change is shorter, and must not cause a rollback.
 pub fn check_commit_gap(
     state: &mut State,
     context: &mut Context<'_>,

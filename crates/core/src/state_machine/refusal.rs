@@ -2,6 +2,14 @@
 //!
 //! Each entry of `refusals!` declares a message, fields, a stable code, a `Kind`, an `Audience` and
 //! a remedy. The macro does not compile if one is missing.
+//!
+//! In the messages, a roll is a rolling update, and a check (`Gate`) is a safety check. A grant
+//! lets a plan disrupt a node and gives it a slot, one unit of `max_unavailable`. A permit is a
+//! host's lease for one disruptive step. An intent is a node's desired state, and its generation is
+//! its version.
+//!
+//! Variant names and codes are sent between members and to clients, so some keep older terms:
+//! `Live` means active, `Heard` reachable, `Maker` creator and `TookBack` rolled back.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -196,7 +204,7 @@ refusals! {
     #[error("an irreversible release cannot be rolled as a hard fork: if it failed, no node could roll back and serve requests")]
     WayBackNeeded = "way_back_needed", Unprocessable, Client,
         "roll it with --back-up-data and without --irreversible";
-    // `settle` stores this message in the plan and the journal, so every member must produce the same bytes.
+    // `settle` stores `StoredText::epoch_fenced` for this refusal, not this message.
     #[error("plan {plan} cannot begin any more: it was made in epoch {made}, and a change of members, administrators or trust, or `epoch advance`, has begun epoch {now}")]
     EpochFenced { plan: PlanId, made: u64, now: u64 } = "epoch_fenced", Conflict, Client,
         "run `aegis-updates plan cancel {plan}`, then create a new plan";

@@ -25,8 +25,8 @@ pub fn for_nodes(
 
 /// Returns the preference for an update of `nodes` (`None` for all).
 ///
-/// A hard fork ignores it and always rolls back, because pausing halfway would leave the cluster
-/// down.
+/// A hard fork, which stops every database before it starts any, ignores the preference and always
+/// rolls back. Pausing halfway would leave the cluster down.
 fn for_update(
     state: &State,
     nodes: Option<&BTreeSet<NodeName>>,

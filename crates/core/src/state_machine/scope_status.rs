@@ -1,8 +1,11 @@
-//! Computes the status of a scope (a group of nodes): whether its nodes run the latest release, and
-//! which operation is in progress.
+//! Computes the status of a scope (a group of nodes): whether its nodes run the latest release
+//! (`Residency`), and which operation is in progress (`Transition`).
 //!
 //! Both values come from the same state, so a response never combines a new value of one with an
 //! old value of the other.
+//!
+//! The variant names come from the API: "legacy" is the old release, and "cutover" is the update.
+//! In the transition tables, `turn` is the event that starts the rollback of an active plan.
 
 use std::collections::BTreeSet;
 

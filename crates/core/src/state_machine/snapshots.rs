@@ -1,9 +1,13 @@
 //! The life cycle of a state snapshot, which proves that a majority of voters held the same
 //! operator-managed state. It is unrelated to Raft snapshots.
 //!
-//! A snapshot waits until the cluster is idle, and then raises a write fence that blocks changes to
-//! that state while the members hash it. It completes when a majority reports the same digest. The
-//! fence expires after `FENCE_MAX`, so a failed member cannot block writes indefinitely (I19).
+//! A snapshot waits until no node is being disrupted and no membership change is open. It then
+//! raises a write fence that blocks changes to that state while the members hash it. It completes
+//! when a majority reports the same digest, and old plans and snapshots are then deleted. The fence
+//! expires after `FENCE_MAX`, so a failed member cannot block writes indefinitely.
+//!
+//! The identity epoch counts changes to members, administrators and trust. `run_ms` is the
+//! replicated clock that nearly stops without a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;

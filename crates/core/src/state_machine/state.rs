@@ -1,5 +1,9 @@
 //! The replicated cluster state: one metadata row (`head`) and a set of tables. The same rows are
 //! stored on disk.
+//!
+//! `requests` holds the idempotency keys, and `floors` the minimum cache epoch of individual keys.
+//! A slot is one unit of the `max_unavailable` budget. A state snapshot is a majority-signed digest
+//! of the operator-managed state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -146,6 +150,7 @@ pub struct Term {
     pub leader: Option<MemberId>,
     /// Whether the term's `OpenTerm` has been applied.
     pub opened: bool,
+    /// The failed leadership transfers (handoffs) in this term.
     pub handoff_tries: u32,
     /// Whether the leadership transfer has failed for this term. The leader's node can then be
     /// updated without one.

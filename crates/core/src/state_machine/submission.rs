@@ -1,7 +1,7 @@
 //! The payload of a Raft log entry: a command, its actor and reason, and the leader's timestamps.
 //!
-//! The timestamps drive the replicated clocks. Run time measures deadlines, and nearly stops during
-//! an outage.
+//! The timestamps drive the replicated clocks. Run time (`run_ms`) measures deadlines, and nearly
+//! stops while the cluster has no quorum. The leader stamps an entry when it appends it.
 
 use serde::{Deserialize, Serialize};
 

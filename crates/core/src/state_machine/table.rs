@@ -41,7 +41,7 @@ pub trait Row: Clone + Serialize + DeserializeOwned {
         false
     }
 
-    /// Returns the writes that store `now`, with keys relative to the row's key. `before` is the
+    /// Returns the writes that store the row, with keys relative to the row's key. `before` is the
     /// previously written row, if it had parts.
     fn changes(_before: Option<&Self>, now: Option<&Self>) -> Result<Vec<Change>, String> {
         Ok(vec![(Vec::new(), now.map(encode).transpose()?)])

@@ -3,6 +3,10 @@
 //!
 //! Nodes are identified by number, so node 2 is `n2`. Node 1 is the leader, and every database
 //! starts healthy on the old binary.
+//!
+//! A grant lets a plan disrupt a node and gives it a slot, one unit of `max_unavailable`. A permit
+//! is the host's lease for a drain or restart. A generation is the version of a node's desired
+//! state. Staging fetches and verifies the binary.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +31,9 @@ use crate::state_machine::state::{Reply, State};
 use crate::state_machine::submission::{Position, Submission};
 
 pub const PLAN: PlanId = PlanId(1);
+/// The wall time at which every test starts, in Unix milliseconds.
 pub const WALL: u64 = 1_795_000_000_000;
+/// The only entry of the URL allowlist.
 pub const ALLOWED: &str = "https://a.example/";
 const LEADER: MemberId = MemberId(1);
 
@@ -63,6 +69,7 @@ impl TestCluster {
         }
         let members: Vec<MemberId> = (1..=nodes).map(MemberId).collect();
         let position = log.position();
+        // `false`: not a joint configuration.
         apply_membership(&mut log.state, position, &members, &members, false);
         log
     }
@@ -165,6 +172,8 @@ impl TestCluster {
         self.apply_as_member(number, Command::Observe(seen))
     }
 
+    /// Reports the result of the node's newest generation. `acted` means that the host acted on its
+    /// restart permit.
     pub fn answer(
         &mut self,
         number: u64,

@@ -2,6 +2,9 @@
 //!
 //! `transition_node` and `transition_plan` change a status and record the matching journal fact.
 //! The helpers at the end build the refusals for invalid transitions and stale decisions.
+//!
+//! `run_ms` is the replicated clock that nearly stops without a quorum. A generation is the version
+//! of a node's desired state, and a grant is the leader's decision to disrupt a node.
 
 use super::apply::Context;
 use super::no_return;
@@ -110,8 +113,8 @@ pub fn transition_plan(
 
 /// Starts an automatic rollback.
 ///
-/// Pauses the plan instead if it is past its point of no return, where the old binary may be unable
-/// to read the data (I21), or if the rollback would discard client writes (I18).
+/// Pauses the plan instead if the rollback would discard client writes. It also pauses if a node
+/// may have started an irreversible release, because the old binary may be unable to read the data.
 pub fn begin_automatic_rollback(
     state: &mut State,
     context: &mut Context<'_>,
@@ -168,7 +171,8 @@ pub fn begin_manual_rollback(
     })
 }
 
-/// Marks a node as `Failed`, or as `NeedsOperator` if it was being rolled back.
+/// Marks a node as `Failed`, or as `NeedsOperator` if it was being rolled back or belongs to a
+/// rollback plan.
 pub fn mark_failed(
     state: &mut State,
     context: &mut Context<'_>,
@@ -205,7 +209,7 @@ pub fn bump_revision(state: &mut State, id: PlanId) -> Result<Reply, Refusal> {
 }
 
 /// Rejects a leader's decision as stale unless the plan is still active and the node is still at
-/// generation `after`.
+/// `expected_generation`.
 pub fn check_not_stale(
     state: &State,
     plan: PlanId,

@@ -130,6 +130,7 @@ pub fn check_url(state: &State, url: &str) -> Result<(), Refusal> {
         }
     };
     Err(Refusal::UrlNotAllowed {
+        // The URL may be overlong, so the error quotes only its start.
         url: redact_url(url).chars().take(200).collect(),
         why,
         allowed,

@@ -85,7 +85,8 @@ pub enum Proposer<'a> {
     Leader,
 }
 
-/// How the write fence and the limit on idempotency keys treat a command.
+/// How a command is treated by the limit on idempotency keys, and by the write fence that blocks
+/// changes while the members hash the state for a state snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     Ordinary,

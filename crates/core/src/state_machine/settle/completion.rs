@@ -1,4 +1,8 @@
-//! Decides when a plan has no work left, and sets its final status (I10).
+//! Decides when a plan has no work left, and sets its final status.
+//!
+//! That status must be accurate: `Completed` means that every node runs the release, and
+//! `RolledBack` that none does. A slot is a node's unit of the `max_unavailable` budget, a permit
+//! is its host's lease for a disruptive step, and an intent is its desired state.
 
 use super::awaits_retry_on_new_binary;
 use crate::base::ids::NodeName;
@@ -51,7 +55,10 @@ pub(super) fn end_if_finished(
     }
 }
 
-/// Plans from before cluster version 2 keep the shorter text, which older members also compute.
+/// Returns the error of the first node that needs an operator, as a suffix for the plan's detail.
+///
+/// Returns `None` for a plan from before cluster version 2, because older members store the text
+/// without it.
 fn first_cause(plan: &Plan) -> Option<String> {
     plan.data.as_ref()?;
     plan.nodes.values().find_map(|node| match &node.status {

@@ -3,6 +3,11 @@
 //! For example, a failed node rolls back or pauses its plan, and a plan with no work left ends. The
 //! rules are level-triggered: they read the current state, not the command, so it does not matter
 //! which command made them true.
+//!
+//! A grant lets a plan disrupt a node and gives it a slot, one unit of `max_unavailable`. A permit
+//! is the host's lease for a disruptive step, and an intent is the node's desired state. The
+//! identity epoch counts changes to members and administrators. A hard fork stops every database
+//! before it starts any. Invariants such as I10 are defined in `docs/internals/invariants.md`.
 
 mod completion;
 
@@ -261,6 +266,7 @@ fn pause(
     why: String,
 ) -> Result<(), Refusal> {
     transition_plan(state, context, id, |plan| {
+        // `false`: quorum was not lost.
         plan.pause(false)?;
         plan.detail = Some(why);
         Ok(())
@@ -414,6 +420,7 @@ fn pause_after_canaries(
         nodes => state.stored_text().canaries_healthy(format_names(nodes)),
     };
     transition_plan(state, context, plan.id, |plan| {
+        // `false`: quorum was not lost.
         plan.pause(false)?;
         plan.canary = Canary::Waits;
         plan.detail = Some(detail);

@@ -1,5 +1,8 @@
 //! Tests the replacement of an administrator by a majority of approvers. The administrator who is
 //! being replaced cannot prevent it.
+//!
+//! The identity epoch is a counter of changes to members and administrators. Approval keys are
+//! identified by the number that seeds them.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 

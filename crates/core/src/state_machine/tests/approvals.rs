@@ -53,7 +53,7 @@ fn pending() -> TestCluster {
     log
 }
 
-/// Approves the plan as token `name`, signing with key `number` for the cluster ID `cluster`.
+/// Approves the plan as token `name`, signing with key `number` for the cluster `cluster_id`.
 fn approve_as(
     log: &mut TestCluster,
     name: &str,

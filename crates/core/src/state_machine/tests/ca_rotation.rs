@@ -37,7 +37,10 @@ fn phase_advances_only_when_all_members_are_ready() {
         // `n3` is missing, because it joined after the leader's check or was unreachable.
         assert!(log.is_stale(advance(step, &[1, 2])));
         log.apply_as_leader(advance(step, &[1, 2, 3]));
-        assert!(log.is_stale(advance(step, &[1, 2, 3])), "once");
+        assert!(
+            log.is_stale(advance(step, &[1, 2, 3])),
+            "a phase should advance only once"
+        );
     }
     assert_eq!(current_step(&log), None);
     assert_eq!(log.apply_as_operator(replace("b")), Ok(Reply::Done));

@@ -1,5 +1,8 @@
 //! Tests releases that change the data format. Only an operator may start a rollback that discards
 //! client writes.
+//!
+//! In `report_result`, the last argument is whether the host acted on its permit to restart. In
+//! `grant`, it lists the unhealthy nodes.
 
 use crate::base::failure::Class;
 use crate::fleet::intent::Goal;
@@ -38,8 +41,8 @@ fn fail_node(log: &mut TestCluster, number: u64, step: Step) {
     log.answer(number, failed, true).unwrap();
 }
 
-/// Asserts that the plan paused because of writes on `written`, and that an operator can still roll
-/// it back.
+/// Asserts that the plan paused because of writes on `nodes_with_writes`, and that an operator can
+/// still roll it back.
 fn assert_waits_for_operator(log: &mut TestCluster, written: &str) {
     assert!(matches!(log.status(), Status::Paused { .. }));
     let detail = log.plan().detail.clone().unwrap();

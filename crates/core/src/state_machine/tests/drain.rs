@@ -1,4 +1,7 @@
 //! Tests drain plans, which keep a node out of rotation during host maintenance.
+//!
+//! A node holds a slot while it counts against `max_unavailable`. In `report_result`, `false` means
+//! that the host did not restart the database.
 
 use crate::base::failure::Class;
 use crate::fleet::intent::{Goal, PermitKind};

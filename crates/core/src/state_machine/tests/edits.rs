@@ -1,4 +1,7 @@
 //! Tests edits to the source of a plan's release.
+//!
+//! Staging fetches and verifies the release. A node's generation increases whenever its host is
+//! told to stage again.
 
 use crate::base::digest::Digest;
 use crate::base::limits::EDITS_KEPT;

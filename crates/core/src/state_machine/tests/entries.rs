@@ -1,5 +1,9 @@
 //! Tests the processing that every log entry gets around its command: idempotency keys, limits,
 //! terms, versions, clocks, outage detection, consistency checks and journal facts.
+//!
+//! Run time (`run_ms`) is the replicated clock that nearly stops without a quorum. A grant lets a
+//! plan disrupt a node and gives it a slot, one unit of `max_unavailable`. A generation is the
+//! version of a node's desired state.
 
 use crate::access::principal::{Principal, Role};
 use crate::access::token::{Permission, Token};

@@ -1,5 +1,10 @@
 //! Tests the checks that `apply` repeats for a grant (the leader's decision to disrupt a node) and
 //! for a revert.
+//!
+//! A grant gives the node a slot, one unit of `max_unavailable`. A `Gate` is a safety check, and a
+//! handoff is a leadership transfer. The commit point is the permit to restart the node. The last
+//! argument of `grant` lists the unhealthy nodes, and the first of `rejection` is the proposing
+//! member.
 
 use crate::base::ids::MemberId;
 use crate::fleet::intent::{Goal, PermitKind};

@@ -1,5 +1,8 @@
 //! Tests the barriers of a hard fork, in which two versions must never run together. All nodes stop
 //! before any starts, and all are verified before any serves. Pausing midway rolls back.
+//!
+//! A host needs a permit (a short lease) to drain, to restart and to start its database. The
+//! barriers delay those permits.
 
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
@@ -19,7 +22,7 @@ fn drained() -> TestCluster {
         ..Strategy::default()
     };
     let mut log = TestCluster::rolling(3, strategy);
-    // Allow the leader's node to be granted too, because every other node holds a slot.
+    // Record a failed leadership transfer, so that the leader's node can be granted too.
     log.state.head.term.handoff_failed = true;
     for number in 1..=3 {
         log.apply_as_leader(log.grant(number, Purpose::Update, &[]));

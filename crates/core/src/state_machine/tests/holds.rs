@@ -1,4 +1,7 @@
 //! Tests holds, which block all updates for a limited time.
+//!
+//! A grant is the leader's decision to disrupt a node, and a `Gate` is a safety check that can
+//! block it.
 
 use crate::fleet::intent::PermitKind;
 use crate::plans::gates::Gate;

@@ -1,5 +1,7 @@
 //! Tests large clusters. The data written for one node must not grow with the cluster, and the
 //! compact forms must lose no information.
+//!
+//! Evidence is the health samples recorded in a grant, the leader's decision to disrupt a node.
 
 use std::collections::BTreeMap;
 
@@ -44,6 +46,7 @@ fn node_update_does_not_rewrite_other_nodes() {
     log.update(2);
     assert!(write(&mut log, &mut store) < 5_000);
 
+    // An earlier build stored the plan as one row. It must load, and be rewritten in parts.
     let mut whole = store.clone();
     whole.retain(|key, _| !key.starts_with(b"plan/"));
     whole.insert(
@@ -57,6 +60,7 @@ fn node_update_does_not_rewrite_other_nodes() {
     earlier.state.plans.remove(&PLAN);
     write(&mut earlier, &mut whole);
 
+    // Shrink the plan until it is stored as one row again.
     for number in 1..=50 {
         log.plan().nodes.remove(&name(number));
         write(&mut log, &mut store);
@@ -78,6 +82,7 @@ fn compact_evidence_is_as_strict_as_full_evidence() {
         assert_eq!(grant.evidence.len(), 1 + unhealthy.len());
         Command::Grant(grant)
     };
+    // There is no node 0, so every node is reachable.
     let all_healthy = compact_grant(&log, &[], 0);
     assert_eq!(log.rejection(1, all_healthy.clone()), None);
     assert_eq!(

@@ -1,5 +1,10 @@
-//! Tests the leader's findings (failed or unreachable nodes, quorum loss, failed handoffs), the
-//! deadlines measured in run time, and their effect on a plan.
+//! Tests the leader's findings (failed or unreachable nodes, quorum loss, failed leadership
+//! transfers), the deadlines measured in run time, and their effect on a plan.
+//!
+//! Run time (`run_ms`) is the replicated clock that nearly stops without a quorum. A grant lets a
+//! plan disrupt a node and gives it a slot, one unit of `max_unavailable`. A permit is the host's
+//! lease for a drain or restart. A handoff is a leadership transfer, and the notice is the delay
+//! before a rollback after a quorum loss.
 
 use crate::base::failure::Class;
 use crate::base::ids::MemberId;

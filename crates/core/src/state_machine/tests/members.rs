@@ -1,4 +1,7 @@
 //! Tests membership changes and join tokens.
+//!
+//! A node holds a slot while a plan may have it out of service. The first argument of `rejection`
+//! is the proposing member.
 
 use crate::access::principal::Role;
 use crate::access::token::Permission;
@@ -92,6 +95,7 @@ fn open(change: Change) -> Command {
     Command::OpenMembership(OpenMembership { change })
 }
 
+/// `reachable` is whether the leader has seen the node's host recently.
 fn remove(number: u64, reachable: bool) -> Change {
     let node = name(number);
     Change::Remove { node, reachable }

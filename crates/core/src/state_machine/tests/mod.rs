@@ -1,8 +1,9 @@
 //! Unit tests of the replicated state machine.
 //!
 //! Each test starts from a healthy cluster, changes one condition and checks the effect of
-//! individual log entries. `harness` forms the cluster and advances a plan to the test's starting
-//! point. Long sequences of entries are covered by the simulation in `tests/simulation`.
+//! individual log entries. `test_log::TestCluster` forms the cluster and advances a plan to the
+//! test's starting point. Long sequences of entries are covered by the simulation in
+//! `tests/simulation`.
 
 mod approvals;
 mod canary;

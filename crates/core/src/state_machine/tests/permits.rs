@@ -1,6 +1,9 @@
 //! Tests how `apply` validates a permit, the short lease that a host needs before a disruptive
 //! step. It must come from the node's own host, and a drain permit also needs a recent grant from
 //! the current term.
+//!
+//! A grant is the leader's decision to disrupt a node. The first argument of `rejection` is the
+//! proposing member.
 
 use crate::base::limits::GRANT_AGE_MAX;
 use crate::fleet::intent::PermitKind;

@@ -1,5 +1,9 @@
 //! Tests operator commands on plans and slots: edit, pause, resume, cancel, roll back, skip, retry
 //! and release. Covers the statuses in which each is allowed, and that repeating one is a no-op.
+//!
+//! A grant lets a plan disrupt a node and gives it a slot, one unit of `max_unavailable`. A permit
+//! is the host's lease for a drain or restart. The restart permit is the commit point, after which
+//! only a rollback undoes the update.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
 //! Tests the validation of a plan when it is created, and again when it is executed.
+//!
+//! A slot is one unit of the `max_unavailable` budget. Drift is a difference between a node's
+//! installed and running binaries.
 
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, PlanId};

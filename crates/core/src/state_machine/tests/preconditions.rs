@@ -1,5 +1,9 @@
-//! Tests the conditions that must hold before a plan updates its first node, and the point of no
-//! return of an irreversible release.
+//! Tests the conditions that must hold before a plan updates its first node, the point of no return
+//! of an irreversible release, and the pruning of old plans.
+//!
+//! The point of no return is the plan's first permit to restart a node. A state snapshot is a
+//! majority-signed digest of the cluster state. The identity epoch counts changes to members and
+//! administrators. A hard fork stops every database before it starts any.
 
 use crate::base::failure::Class;
 use crate::base::ids::{PlanId, SnapshotId};
@@ -150,7 +154,7 @@ fn changed_binary_invalidates_preview() {
     assert_eq!(log.rejection(1, execute()), Some(Refusal::PreviewOutdated));
 }
 
-/// Otherwise a plan that is started within seconds of a node joining would be rejected.
+/// If it did, a plan that is started within seconds of a node joining would be rejected.
 #[test]
 fn first_report_does_not_invalidate_preview() {
     let mut log = TestCluster::with_nodes(3);

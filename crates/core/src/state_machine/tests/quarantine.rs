@@ -1,5 +1,8 @@
 //! Tests quarantined and revoked releases: how a release enters and leaves quarantine, and the
 //! effect on a plan.
+//!
+//! A grant is the leader's decision to disrupt a node, and a permit is the host's lease for a drain
+//! or restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,6 +78,7 @@ pub fn trust_repository(log: &mut TestCluster) -> Repository {
     repository
 }
 
+/// Applies repository metadata of this version that revokes the new release.
 pub fn revoke(log: &mut TestCluster, version: u64) -> Result<Reply, Refusal> {
     let revocation = Revocation {
         version: "1.1.0".to_owned(),

@@ -1,5 +1,8 @@
 //! Tests host reports: which are accepted, how they change a node's status, and which free its slot
 //! in the disruption budget.
+//!
+//! A generation is the version of a node's intent (desired state). In `report_result`, the last
+//! argument is whether the host acted on its permit to restart.
 
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
@@ -212,6 +215,8 @@ fn slot_is_freed_if_serving_or_untouched() {
         healthy: false,
         ..old.clone()
     };
+    // Each case is (database, whether the host acted on its restart permit, whether the slot stays
+    // held).
     let cases = [
         (old.clone(), true, false),
         (

@@ -37,6 +37,7 @@ fn restart_targets_each_nodes_running_binary() {
         log.report(number, report).unwrap();
         log.answer(number, IntentResult::Staged, false).unwrap();
     }
+    // Record a failed leadership transfer, so that the leader's node can be restarted too.
     log.state.head.term.handoff_failed = true;
     for number in [2, 3, 1] {
         log.start_update(number);

@@ -1,4 +1,5 @@
-//! Tests a scope's rollback preference (automatic or manual), which overrides the plan's strategy.
+//! Tests the rollback preference (automatic or manual) of a scope, which is a named group of nodes.
+//! The preference overrides the plan's strategy.
 
 use super::quarantine::{fail_node, revoke, trust_repository};
 use crate::base::failure::Class;
@@ -65,6 +66,7 @@ fn revocation_pauses_with_manual_preference() {
 fn revoked_release_rolls_back_per_scope_except_hard_fork() {
     let mut log = rolling(&[Automatic, Manual], Strategy::default());
     log.update(3);
+    // Record a failed leadership transfer, so that the leader's node can be updated too.
     log.state.head.term.handoff_failed = true;
     log.update(1);
     assert_eq!(log.status(), Status::Completed);
@@ -79,7 +81,7 @@ fn revoked_release_rolls_back_per_scope_except_hard_fork() {
     log.apply_as_leader(RollBackRevoked { plan: PLAN }.into());
     let back = log.state.live_plan().unwrap().id;
     log.state.plans.get_mut(&back).unwrap().status = Status::Failed;
-    assert_eq!(due(&log), None, "once");
+    assert_eq!(due(&log), None, "each node should get only one attempt");
     set_preference(&mut log, 3, Automatic);
     assert_eq!(due(&log), Some([name(3)].into()));
 }

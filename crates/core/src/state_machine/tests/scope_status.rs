@@ -1,5 +1,7 @@
 //! Tests the status of a scope (a group of nodes): its residency, which is what the nodes run, and
 //! its transition, which is the operation in progress.
+//!
+//! In the transition tables, `turn` is the event that starts the rollback of an active plan.
 
 use std::collections::BTreeSet;
 

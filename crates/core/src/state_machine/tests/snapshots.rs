@@ -1,5 +1,8 @@
 //! Tests state snapshots (digests of the cluster state that a majority signs) and their write
 //! fence. Also covers cache invalidation and journal pruning.
+//!
+//! The write fence blocks changes while the members compute the digest. A node holds a slot while a
+//! plan may have it out of service.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 
@@ -152,7 +155,7 @@ fn snapshot_waits_for_slots_and_earlier_snapshots() {
     assert!(!get_snapshot(&log, second).is_open() && !get_snapshot(&log, third).is_open());
 }
 
-/// I20: minimum cache epochs never decrease, even when the number of keys exceeds the limit.
+/// Minimum cache epochs never decrease, even when the number of keys exceeds the limit.
 #[test]
 fn minimum_cache_epochs_never_decrease() {
     let mut log = TestCluster::with_nodes(3);

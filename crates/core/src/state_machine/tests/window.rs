@@ -1,4 +1,5 @@
-//! Tests maintenance windows, which limit the hours in which a plan updates nodes.
+//! Tests update windows, which limit the hours in which a plan updates nodes. A `Gate` is a safety
+//! check that can block a node's update.
 
 use crate::plans::gates::Gate;
 use crate::plans::plan::Status;

@@ -1,8 +1,9 @@
 //! Starts a new identity epoch at an operator's request.
 //!
-//! The identity epoch normally advances when the members, administrators or trusted repository
-//! change. Advancing it aborts unfinished state snapshots, and invalidates hard forks and
-//! irreversible plans that have not disrupted a node yet.
+//! The identity epoch is a counter that normally advances when the members, administrators or
+//! trusted repository change. Advancing it aborts unfinished state snapshots. It also invalidates
+//! plans that have not disrupted a node yet, if they are irreversible or are hard forks (updates
+//! that stop every database before they start any).
 
 use serde::{Deserialize, Serialize};
 

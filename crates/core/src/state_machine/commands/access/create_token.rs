@@ -1,4 +1,8 @@
-//! Creates an access token or a join token. Only the hash of its secret enters the Raft log (I23).
+//! Creates an access token or a join token. Only the hash of its secret enters the Raft log.
+//!
+//! Creating an administrator's token advances the identity epoch, the counter of changes to members
+//! and administrators. This file also evicts invalid tokens, and protects privileged ones from
+//! being overwritten.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,12 +1,13 @@
 //! Replaces an administrator on the signatures of a majority of approvers.
 //!
-//! The old token is revoked when the activation epoch starts. Unless the approvers name a later
-//! identity epoch, this entry starts it.
+//! The old token is revoked when the chosen identity epoch starts. That epoch is a counter of
+//! changes to members and administrators. Unless the approvers name a later epoch, this entry
+//! starts a new one.
 //!
-//! The outgoing administrator has full rights until then, and could block the replacement by
+//! The outgoing administrator has full rights until then. They could block the replacement by
 //! revoking a signer or the successor, or by creating more approvers. The command therefore ignores
-//! and undoes the token changes of the last `ADMIN_UNDO_WINDOW` that were made by that administrator,
-//! or by tokens that they created in that time.
+//! and undoes their token changes of the last `ADMIN_UNDO_WINDOW`. That includes changes made
+//! through tokens that they created in that time.
 
 use std::collections::BTreeSet;
 

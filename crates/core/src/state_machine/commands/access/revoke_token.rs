@@ -1,4 +1,5 @@
-//! Revokes a token. Revoking an administrator's token also starts a new identity epoch.
+//! Revokes a token. Revoking an administrator's token also advances the identity epoch, the counter
+//! of changes to members and administrators.
 
 use serde::{Deserialize, Serialize};
 

@@ -41,8 +41,8 @@ impl Apply for RotateToken {
         let mut token = token.clone();
         (token.hash, token.expires_wall_ms) = (self.hash, wall_ms.saturating_add(self.ttl_ms));
         // Another actor who rotates the token learns the secret and could impersonate the holder,
-        // so `ReplaceAdmin` must treat that actor as its creator. The holder's own rotation keeps
-        // the creator, or it could be used to hide one.
+        // so `ReplaceAdmin` must treat that actor as its creator. The holder's own rotation does
+        // not change the creator. Otherwise a holder could rotate the token to hide who created it.
         if by != format!("token {id}") {
             token.made = Some(TokenEvent { by, wall_ms });
         }

@@ -9,8 +9,8 @@ use crate::state_machine::commands::{Apply, Change, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
-/// Completing a removal deletes the node from the state and from its active plan, which also frees
-/// its slot.
+/// Completing a removal deletes the node from the state and from its active plan, so it no longer
+/// counts against `max_unavailable`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CloseMembership {
     /// Whether the change was committed, as opposed to abandoned.

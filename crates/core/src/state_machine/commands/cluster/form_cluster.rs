@@ -17,7 +17,8 @@ use crate::state_machine::new_node::{NewNode, insert_node};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Cluster, Reply, State};
 
-/// The first command of a new cluster after `OpenTerm`.
+/// The first command of a new cluster after `OpenTerm`. `address`, `api` and `peer` are the first
+/// node's database, HTTP API and Raft addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormCluster {
     pub cluster: String,

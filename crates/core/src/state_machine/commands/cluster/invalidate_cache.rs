@@ -1,7 +1,7 @@
-//! Invalidates cached values by raising the minimum cache epoch (the floor) of their keys. No
-//! member serves a value from before its key's floor (I20).
+//! Invalidates cached values by raising the minimum cache epoch (the floor) of their keys. Each
+//! cached value carries an epoch, and no member serves one whose epoch is below its key's floor.
 //!
-//! If more than `CACHE_FLOORS_MAX` keys have their own floor, the oldest are merged into the global
+//! If more than `CACHE_FLOORS_MAX` keys have their own floor, the lowest are merged into the global
 //! floor. That invalidates more values than requested, but never serves a stale one.
 
 use serde::{Deserialize, Serialize};

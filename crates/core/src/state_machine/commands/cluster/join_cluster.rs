@@ -14,7 +14,8 @@ use crate::state_machine::new_node::{NewNode, insert_node};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
-/// A host's request to join. A retry by the same host returns the same member ID.
+/// A host's request to join. A retry by the same host returns the same member ID. `address`, `api`
+/// and `peer` are the node's database, HTTP API and Raft addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinCluster {
     /// The hash of the join token's secret.

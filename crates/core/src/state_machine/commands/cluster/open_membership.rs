@@ -1,7 +1,8 @@
 //! Announces a change to the Raft membership. `CloseMembership` ends it.
 //!
-//! Only one change can be open, and no node gets a grant meanwhile. Otherwise a grant could rely on
-//! a majority that the change is about to replace.
+//! Only one change can be open, and no node gets a grant (the leader's decision to disrupt it)
+//! meanwhile. Otherwise a grant could rely on a majority that the change is about to replace. A
+//! granted node holds a slot, one unit of `max_unavailable`, until it is back in service.
 
 use serde::{Deserialize, Serialize};
 
@@ -118,6 +119,7 @@ fn check_change(state: &State, change: &Change) -> Result<(), Refusal> {
 
 fn check_not_last_voter(state: &State, member: MemberId) -> Result<(), Refusal> {
     let voters = &state.head.membership.voters;
+    // The remaining voters can form a majority unless there are none.
     if voters.contains(&member) && majority(voters.len() - 1) > voters.len() - 1 {
         return Err(Refusal::WouldLoseQuorum {
             detail: "the node is the last voter".to_owned(),

@@ -9,13 +9,13 @@ use crate::state_machine::quorum_loss::check_commit_gap;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
-/// Also reports the gap before the term. A gap longer than the grace period is a quorum loss for
-/// the active plans; an ordinary leader change is shorter.
+/// Also reports the gap before the term. A gap longer than `quorum_loss_grace_ms` is a quorum loss
+/// for the active plans; an ordinary leader change is shorter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenTerm {
-    /// The longest interval without evidence of a majority since the last entry that gave such
-    /// evidence, or `None` if the new leader never appended one. An election also counts as
-    /// evidence.
+    /// The longest interval in which the new leader had no evidence that a majority was up. It is
+    /// measured from the last entry that gave such evidence, and an election also counts as
+    /// evidence. `None` if the new leader never appended such an entry.
     pub idle_ms: Option<u64>,
 }
 

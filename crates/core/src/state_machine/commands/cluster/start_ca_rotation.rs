@@ -34,8 +34,9 @@ impl Apply for StartCaRotation {
             certificate_pem,
             authority,
         } = self;
-        // During `Trust` no member presents a certificate from the new CA, so the rotation can
-        // restart with another one. This is needed if the only host that held the new key is lost.
+        // In the first phase, `Trust`, no member presents a certificate from the new CA, so the
+        // rotation can restart with another CA. This is needed if the only host that held the new
+        // key is lost.
         let current = state.head.authority.as_ref().map(|current| current.step);
         if current.is_some_and(|step| step.phase != Phase::Trust || step.authority == *authority) {
             return Ok(Reply::Unchanged);

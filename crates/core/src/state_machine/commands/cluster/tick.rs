@@ -1,5 +1,10 @@
-//! The leader's periodic entry. It advances the replicated clocks and enforces the plan deadlines
-//! that depend only on run time, the clock that nearly stops during an outage.
+//! The leader's periodic entry. It advances the replicated clocks, detects a loss of quorum, and
+//! enforces the plan deadlines that depend only on run time (`run_ms`). That clock nearly stops
+//! while the cluster has no quorum.
+//!
+//! The rollback notice is the delay between a quorum loss and the automatic rollback. A hold is an
+//! operator's temporary stop on updates. A node holds a slot while a plan may have it out of
+//! service.
 
 use serde::{Deserialize, Serialize};
 
@@ -93,6 +98,7 @@ fn enforce_deadlines(
         Status::InProgress => {
             if run_ms.saturating_sub(plan.progressed_run_ms) > plan.strategy.progress_deadline.0 {
                 return transition_plan(state, context, id, |plan| {
+                    // `false`: quorum was not lost.
                     plan.pause(false)?;
                     plan.detail = Some("no node made progress within progress_deadline".to_owned());
                     Ok(())

@@ -3,6 +3,10 @@
 //! The leader appends the request only if its own health checks pass. Every member then checks it
 //! against the replicated state. An accepted restart permit is the node's commit point, after which
 //! only a rollback undoes the update.
+//!
+//! A grant is the leader's earlier decision to disrupt the node, and the intent is the desired
+//! state that it set. The start permit is used only in a hard fork, which stops every database
+//! before it starts any.
 
 use serde::{Deserialize, Serialize};
 

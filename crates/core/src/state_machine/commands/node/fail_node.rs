@@ -1,5 +1,9 @@
 //! Marks a node of a plan as failed, because its host did not respond in time or its database
 //! became unhealthy after the update.
+//!
+//! A generation identifies one version of the node's desired state. A slot is one unit of the
+//! `max_unavailable` budget. Run time (`run_ms`) is the replicated clock that nearly stops without
+//! a quorum.
 
 use serde::{Deserialize, Serialize};
 

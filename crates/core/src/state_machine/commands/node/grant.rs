@@ -1,9 +1,12 @@
 //! Applies a grant: the leader's decision to update, drain or roll back one node.
 //!
 //! A grant gives the node a slot (one unit of the `max_unavailable` budget) and a new intent (its
-//! desired state) with the next generation. Other entries can commit between the leader's decision
-//! and the grant, so every member repeats the safety checks in `gates`. Otherwise a delayed grant
-//! could take down one database too many (I1, I2).
+//! desired state) with the next generation (the intent's version). Other entries can commit between
+//! the leader's decision and the grant, so every member repeats the safety checks in `gates`.
+//! Otherwise a delayed grant could take down one database too many.
+//!
+//! A node's commit point is the permit to restart it, after which only a rollback undoes the
+//! update. `run_ms` is the replicated clock that nearly stops without a quorum.
 
 use serde::{Deserialize, Serialize};
 
@@ -44,11 +47,10 @@ pub struct Grant {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
+    /// Moves the node to the plan's target. Restart and drain plans use this too.
     Update,
-    /// `marked` means that the node is unhealthy, and so does not need a free slot.
-    Rollback {
-        marked: bool,
-    },
+    /// `for_unhealthy` means that the node is unhealthy, and so does not need a free slot.
+    Rollback { marked: bool },
 }
 
 impl Apply for Grant {
@@ -162,7 +164,7 @@ impl Grant {
         let blocked = match self.purpose {
             Purpose::Update => gates::for_update(state, health, plan, node),
             Purpose::Rollback { marked } => {
-                // The mark bypasses the slot and database checks, so it counts only if the samples
+                // This flag bypasses the slot and database checks, so it counts only if the samples
                 // confirm it. Otherwise it could stop a healthy database outside the budget.
                 let unhealthy = marked && health.is_unhealthy(&node.name);
                 gates::for_rollback(state, health, plan, node, unhealthy)

@@ -20,7 +20,7 @@ use crate::state_machine::transitions::{
 pub struct HandleUnreachable {
     pub plan: PlanId,
     pub node: NodeName,
-    /// The node's generation when the leader decided.
+    /// The node's generation (the version of its desired state) when the leader decided.
     pub after: Generation,
 }
 
@@ -37,12 +37,14 @@ impl Apply for HandleUnreachable {
             return Err(stale(format!("plan {plan} is {}", found.status)));
         }
         let status = &progress(state, plan, name)?.status;
+        // Only tests whether the node can still be skipped.
         if status.skip(String::new()).is_err() {
             return Err(stale(format!("{name} is {}", status.name())));
         }
         let text = state.stored_text();
         match found.strategy.on_unreachable {
             OnUnreachable::Pause => transition_plan(state, context, plan, |plan| {
+                // A pending rollback notice means that quorum was lost.
                 plan.pause(plan.notice_until_run_ms.is_some())?;
                 plan.detail = Some(text.daemon_unreachable(name));
                 Ok(())

@@ -1,4 +1,5 @@
-//! Commands about one node: its slot, its restart permit and what its host observed.
+//! Commands about one node: the leader's decisions to disrupt, revert or fail it, its host's
+//! reports and permit requests, and operator actions such as skip, retry, arm and label.
 
 pub mod accept_permit;
 pub mod arm_node;

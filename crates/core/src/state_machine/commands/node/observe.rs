@@ -1,9 +1,12 @@
-//! Applies a host's report: a preflight result, a step, the final result of an intent, or a notice.
+//! Applies a host's report: a preflight result, a step, a hard-fork stop, data findings, the final
+//! result of an intent, or a notice.
 //!
 //! An intent is the node's desired state, and its generation is a fencing token. Reports for an
 //! older generation are rejected, except for notices, so a delayed report cannot complete newer
-//! work (I7, I8). Only the result for the newest generation frees the node's slot without an
-//! operator.
+//! work. Only the result for the newest generation frees the node's slot (its unit of
+//! `max_unavailable`) without an operator.
+//!
+//! Invariants such as I10 are defined in `docs/internals/invariants.md`.
 
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
@@ -181,6 +184,7 @@ fn answered(
     let status = &progress(state, plan, name)?.status;
     let rolling_back = matches!(status, Status::RollingBack { .. });
     let kind = state.plan(plan)?.kind;
+    // The transitions are only tested here: is the node staging, or has it been granted an update?
     let (stages, is_in_progress) = (status.staged().is_ok(), status.return_grant().is_ok());
     match &answered.answer {
         IntentResult::Staged if stages => {
@@ -333,6 +337,7 @@ fn record_notice(
             if let Some(id) = live.map(|plan| plan.id) {
                 let detail = state.stored_text().changed_externally(name, detail);
                 transition_plan(state, context, id, |plan| {
+                    // A pending rollback notice means that quorum was lost.
                     plan.pause(plan.notice_until_run_ms.is_some())?;
                     plan.detail = Some(detail);
                     Ok(())

@@ -1,6 +1,8 @@
 //! Records that a host became unreachable, or reachable again, while a plan had work for its node.
 //!
-//! The journal facts let an operator reconstruct a partition after an outage or a hard fork.
+//! The journal records this as `CutOff` and `HeardAgain`, which lets an operator reconstruct a
+//! network partition afterwards. Durations use the replicated run clock (`run_ms`), which nearly
+//! stops without a quorum.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,9 @@
-//! Withdraws a grant before the node's commit point, which is its restart permit.
+//! Withdraws a grant (the leader's decision to disrupt a node) before the node's commit point,
+//! which is the permit to restart it.
 //!
 //! After that point the binary may have been swapped, so a revert could report the node as
-//! unchanged when it is not. Only a rollback undoes the update then.
+//! unchanged when it is not. Only a rollback undoes the update then. An intent is the node's
+//! desired state, and its generation is its version.
 
 use serde::{Deserialize, Serialize};
 

@@ -36,6 +36,7 @@ impl Apply for UndrainNode {
             return Err(Refusal::NotDrained { node });
         };
         let after_ms = self.after_ms;
+        // An expiry time of 0 has already passed on every clock.
         let after = |now_ms: u64| match after_ms {
             0 => 0,
             _ => now_ms.saturating_add(after_ms),

@@ -1,8 +1,8 @@
 //! Records an approver's signature on a pending plan.
 //!
 //! Every member verifies the signature, so the member that accepted the request cannot forge an
-//! approval. The plan's creator cannot approve it, which keeps one person from rolling a release
-//! alone (I16).
+//! approval. The plan's creator cannot approve it, which keeps one person from installing a release
+//! alone.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! Cancels a plan without rolling it back.
 //!
-//! A node in progress is reverted if it has no restart permit yet, and finishes its update
-//! otherwise. An active plan is only marked as cancelling here; `settle` ends it once no node is in
-//! progress.
+//! A node in progress is reverted if its host has not been permitted to restart it yet, and
+//! finishes its update otherwise. An active plan is only marked as cancelling here. `settle`, which
+//! runs after every command, ends it once no node is in progress.
 
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,7 @@ impl Apply for CancelPlan {
             } => {
                 let plan = state.plan_mut(id)?;
                 plan.cancelling = true;
+                // Stops the countdown to an automatic rollback after a quorum loss.
                 plan.notice_until_run_ms = None;
                 context.facts.push(Fact::PlanCancelling { plan: id });
             }

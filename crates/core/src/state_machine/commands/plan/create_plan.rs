@@ -1,4 +1,6 @@
 //! Validates a plan request and stores the plan as `Pending`. `ExecutePlan` starts it.
+//!
+//! The command is a `Spec`. It also cancels the pending plans that have expired.
 
 use crate::base::limits::PENDING_PLANS_MAX;
 use crate::base::version::Cluster;

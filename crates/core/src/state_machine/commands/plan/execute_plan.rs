@@ -27,7 +27,8 @@ pub struct ExecutePlan {
     /// If set, the plan must still be at this revision, which is the one that the operator
     /// previewed.
     pub revision: Option<u64>,
-    /// If set, the cluster must still match this digest from the preview (`preconditions::basis`).
+    /// If set, the cluster must still match this digest from the preview
+    /// (`preconditions::preview_digest`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<Digest>,
 }

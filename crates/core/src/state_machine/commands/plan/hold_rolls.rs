@@ -1,5 +1,5 @@
-//! Places a hold, which blocks grants for every plan until it is released or expires. Rollbacks are
-//! exempt.
+//! Places a hold, which keeps every plan from disrupting another node until the hold is released or
+//! expires. Rollbacks are exempt. A roll is a rolling update.
 
 use serde::{Deserialize, Serialize};
 

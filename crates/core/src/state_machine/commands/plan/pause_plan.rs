@@ -1,5 +1,5 @@
-//! Pauses a plan, so that it issues no more grants. A node in progress is reverted if it has no
-//! restart permit yet, and finishes otherwise.
+//! Pauses a plan, so that it disrupts no more nodes. A node in progress is reverted if its host has
+//! not been permitted to restart it yet, and finishes otherwise.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,7 @@ impl Apply for PausePlan {
         if matches!(plan.status, Status::Paused { .. }) {
             return Ok(Reply::Unchanged);
         }
+        // This deadline is set only while an automatic rollback after a quorum loss is pending.
         let quorum_lost = plan.notice_until_run_ms.is_some();
         let actor = state.name_of(context.actor);
         let detail = match context.reason {

@@ -29,6 +29,7 @@ impl Apply for RecordQuorumLoss {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let (plan, lost) = (self.plan, &self.lost);
         let found = state.plan(plan)?;
+        // A rollback notice is pending if an earlier loss already scheduled a rollback.
         if !found.status.is_active() || found.notice_until_run_ms.is_some() {
             return Err(stale(format!("plan {plan} is {}", found.status)));
         }

@@ -1,4 +1,5 @@
-//! Releases holds on rolling updates. By default it releases only the caller's own hold.
+//! Releases holds, which are operators' temporary stops on rolling updates. By default it releases
+//! only the caller's own hold.
 
 use serde::{Deserialize, Serialize};
 

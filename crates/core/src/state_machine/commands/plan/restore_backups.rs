@@ -2,7 +2,7 @@
 //! --restore`).
 //!
 //! This discards later writes, so it never runs automatically. It is the only way to roll back an
-//! irreversible release after its point of no return.
+//! irreversible release once a node may have started it.
 
 use std::collections::BTreeMap;
 

@@ -58,6 +58,7 @@ impl Apply for ResumePlan {
             (_, direction) => transition_plan(state, context, id, |plan| {
                 plan.resume(direction)?;
                 plan.detail = None;
+                // Restart the rollback deadline, so that the pause does not count against it.
                 if let Some(turn) = &mut plan.rollback {
                     turn.since_run_ms = run_ms;
                 }

@@ -2,6 +2,9 @@
 //!
 //! An active plan changes its own status to `RollingBack`. For a plan that has ended, the command
 //! creates and starts a new plan of kind `Rollback`.
+//!
+//! An irreversible release cannot be rolled back after its point of no return, when the first node
+//! is permitted to restart on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Removes a release from quarantine so that it can be rolled again, for example because the host
-//! caused its failure. A revocation cannot be lifted.
+//! Removes a release from quarantine so that it can be installed again, for example because the
+//! host caused its failure. A revocation by the publisher cannot be lifted.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! Commands about releases: the trusted repository, uploads, quarantine and scheduled rolls.
+//! Commands about releases: the trusted repository, uploads, quarantine, and automatic updates and
+//! rollbacks.
 
 pub mod lift_quarantine;
 pub mod quarantine_release;

@@ -1,8 +1,8 @@
 //! Automatically rolls back a release that was revoked after it was installed.
 //!
-//! The rollback starts immediately if the node's scope prefers automatic rollbacks, and never if it
-//! prefers manual ones. Otherwise it waits for the window for automatic updates, if one is
-//! configured.
+//! The rollback starts immediately if the node's scope (a named group of nodes) prefers automatic
+//! rollbacks, and never if it prefers manual ones. Otherwise it waits for the window for automatic
+//! updates. Without such a window, it is left to an operator.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
-//! Automatic updates: the leader rolls the newest signed release, if an administrator has enabled
-//! this with `ScheduleRolls`.
+//! Automatic updates: the leader rolls (starts a rolling update to) the newest signed release, if
+//! an administrator has enabled this with `ScheduleRolls`.
 //!
-//! The command creates and starts an ordinary plan in one entry.
+//! The command creates and starts an ordinary plan in one entry. The functions below it determine
+//! which release is due, and why one is not.
 
 use serde::{Deserialize, Serialize};
 
@@ -77,6 +78,7 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         .filter(|node| node.database.digest != Some(release.sha256))
         .count();
     if moved == 0 {
+        // `Active` means that every node already runs the release.
         return vec![Reason::Active];
     }
     let policy = Policy {
@@ -85,6 +87,7 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         approvals: approvals::are_required(state).into(),
     };
     let (advice, strategy) = (repository.advice(release), Strategy::default());
+    // `false`: the update has not started yet.
     let takes = policy
         .window
         .as_ref()

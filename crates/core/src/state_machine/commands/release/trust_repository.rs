@@ -1,5 +1,7 @@
 //! Sets the repository that signed releases come from, and the root of trust that verifies them.
-//! Starts a new identity epoch.
+//!
+//! This also advances the identity epoch, the counter of changes to members, administrators and
+//! trust.
 
 use std::collections::BTreeSet;
 

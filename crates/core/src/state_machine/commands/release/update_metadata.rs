@@ -1,7 +1,7 @@
 //! Stores newer metadata from the trusted release repository, so that every host can verify
-//! releases against it.
+//! releases against it. Releases that it revokes are quarantined.
 //!
-//! Metadata versions never decrease (I17), so replaying old metadata cannot undo a revocation.
+//! Metadata versions never decrease, so replaying old metadata cannot undo a revocation.
 
 use serde::{Deserialize, Serialize};
 

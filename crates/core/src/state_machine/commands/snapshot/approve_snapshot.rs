@@ -1,7 +1,8 @@
 //! Records a member's signed digest for a state snapshot.
 //!
-//! The digest covers the operator-managed state as of the entry that raised the write fence.
-//! `snapshots::settle` completes the snapshot when a majority of voters report the same digest.
+//! The digest covers the operator-managed state as of the entry that raised the write fence, which
+//! blocks changes to that state. `snapshots::settle` completes the snapshot when a majority of
+//! voters report the same digest.
 
 use serde::{Deserialize, Serialize};
 

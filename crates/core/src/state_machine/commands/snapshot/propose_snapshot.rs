@@ -1,5 +1,8 @@
 //! Proposes a state snapshot: a digest of the operator-managed state, signed by a majority.
-//! `machine::snapshots` runs it to completion.
+//! `state_machine::snapshots` runs it to completion.
+//!
+//! Snapshots are numbered by an increasing snapshot epoch. While the members compute the digest, a
+//! write fence blocks changes to that state.
 
 use std::collections::BTreeSet;
 

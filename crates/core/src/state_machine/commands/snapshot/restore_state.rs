@@ -1,5 +1,7 @@
 //! Restores a cluster-state backup into a new cluster: the settings, tokens, scopes, trusted
 //! repository and quarantined releases of the cluster that was lost.
+//!
+//! The new cluster must not have plans, state snapshots or a trusted repository of its own.
 
 use serde::{Deserialize, Serialize};
 
