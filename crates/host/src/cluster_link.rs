@@ -1,5 +1,6 @@
-//! The agent's interface to the cluster. The control layer implements it, so the agent does not
-//! depend on how members communicate.
+//! The interface through which the agent, the part of the daemon that updates the local database,
+//! reaches the cluster. The `server` crate implements it, so the agent does not depend on how
+//! members communicate.
 
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ pub trait ClusterLink: Send + Sync + 'static {
         (None, 0)
     }
 
-    /// Returns a release that the cluster will roll automatically later.
+    /// Returns the release that the cluster will install automatically later, if any.
     fn upcoming_release(&self) -> Option<Release> {
         None
     }
@@ -67,9 +68,11 @@ pub trait ClusterLink: Send + Sync + 'static {
     /// Returns the time since this host last knew that the cluster had a quorum.
     fn contact_age(&self) -> Duration;
 
+    /// Proposes a report of this host's progress or result for the Raft log.
     fn send_report(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>>;
 
-    /// Asked of the leader, who appends it only while its gates hold.
+    /// Asks the leader for a permit, a short lease to drain, restart or start the database. The
+    /// leader appends it to the log only if its safety checks pass.
     fn request_permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>>;
 
     /// Sends a health sample to the leader. Samples are not written to the log.

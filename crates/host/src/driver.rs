@@ -1,10 +1,17 @@
-//! The event loop around the pure host state machine (`advance`).
+//! The event loop around the pure host state machine (`advance`), which decides each step of this
+//! host's update.
 //!
 //! The driver feeds the state machine the replicated state, health probes and the results of
-//! effects. It then performs the returned actions in order: persisting the ledger (the host's
-//! durable record of its progress), running an effect, requesting a permit from the leader or
-//! sending a report. It also sends health samples to the leader and updates the readiness endpoint.
-//! All decisions are made by the state machine.
+//! effects (local operations, such as stopping the database). It then performs the returned actions
+//! in order:
+//!
+//! - persisting the ledger, the host's durable record of its progress
+//! - running or cancelling an effect
+//! - asking the leader for a permit, a short lease to drain or restart the database
+//! - sending a progress report
+//!
+//! It also sends health samples to the leader, updates the readiness endpoint and keeps the process
+//! manager running.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -57,6 +64,7 @@ pub struct Driver {
 /// A message from a background task to the loop.
 enum DriverEvent {
     Input(Input),
+    /// The result of a health probe, or `None` if it timed out.
     Probed(Option<HealthProbe>),
 }
 
@@ -72,10 +80,11 @@ struct Background {
     /// The ID of the running effect, and the token that cancels it.
     running_effect: Option<(u64, CancellationToken)>,
     latest_probe: Option<HealthProbe>,
+    /// Whether the state machine allows client traffic.
     ready: bool,
 }
 
-/// The parts of a health sample whose change is sent to the leader immediately.
+/// The parts of a health sample for which a change is sent to the leader immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct SampleKey {
     term: u64,
@@ -142,6 +151,7 @@ impl Driver {
         // `Contact` asserts that the applied state is current, so that state must be delivered
         // first.
         if let Some(applied) = self.link.applied() {
+            // The generation increases each time the leader gives this node a new desired state.
             if applied.generation > self.host.ledger.newest {
                 self.effects.invalidate_cache();
             }
@@ -353,7 +363,7 @@ impl Driver {
                 Err(error @ (ProposalError::Refused(_) | ProposalError::NotWritten(_))) => {
                     error.to_string()
                 }
-                // It shows in what is applied, or its lease ends unused.
+                // If the permit was granted, it appears in the applied state or expires unused.
                 Ok(()) | Err(ProposalError::OutcomeUnknown) => return,
             };
             tracing::info!(reason, "permit not granted");

@@ -1,6 +1,6 @@
-//! The interface through which the driver acts on its host.
+//! The interface through which the driver, the host's event loop, performs local I/O.
 //!
-//! The executor is the only production implementation. In-process tests implement it with model
+//! `Executor` is the only production implementation. In-process tests implement it with simulated
 //! databases. The host state machine decides which effect runs and when.
 
 use aegis_updates_core::base::duration::Millis;
@@ -27,10 +27,12 @@ pub trait HostEffects: Send + Sync + 'static {
         cancel: &'a CancellationToken,
     ) -> BoxFuture<'a, Result<EffectOutput, Failure>>;
 
-    /// Checks the database's process, the installed file and the database's health.
+    /// Checks the database's process, the installed file and the database's health. `drained` is
+    /// copied into the result.
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe>;
 
-    /// Discards the process manager's cached status. Called when the node gets a new intent.
+    /// Discards the process manager's cached status. Called when the leader gives this node a new
+    /// desired state.
     fn invalidate_cache(&self) {}
 
     /// Builds the health sample for the leader from the latest `probe`.
@@ -44,8 +46,9 @@ pub trait HostEffects: Send + Sync + 'static {
     /// Repeats the drain request, because some databases undo a drain automatically.
     fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>>;
 
-    /// Restarts the process manager if it has died, and returns a description of the repair. Called
-    /// every second. The default does nothing, which suits model databases.
+    /// Restarts the process manager if it has died, and returns a description of the repair, or
+    /// `None` if none was needed. Called every second, so `Executor` also runs its periodic
+    /// housekeeping here. The default does nothing.
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, process::Error>> {
         Box::pin(async { Ok(None) })
     }

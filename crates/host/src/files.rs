@@ -42,7 +42,7 @@ impl Error {
     }
 }
 
-/// Adds the operation and path to an I/O error: `.map_err(at("open", path))`.
+/// Adds the operation and path to an I/O error: `.map_err(io_context("open", path))`.
 pub fn at(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
     let path = path.to_owned();
     move |source| Error {
@@ -52,7 +52,7 @@ pub fn at(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error +
     }
 }
 
-/// Like `at`, for system calls that return an `Errno`.
+/// Like `io_context`, for system calls that return an `Errno`.
 pub fn errno_at(
     doing: &'static str,
     path: &Path,
@@ -79,7 +79,8 @@ pub fn write_durably(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> 
     rename_durably(&temporary, path)
 }
 
-/// Renames within one directory and syncs it.
+/// Renames a file and syncs the directory of `to`. The directory of `from` is not synced if it is a
+/// different one.
 pub fn rename_durably(from: &Path, to: &Path) -> Result<(), Error> {
     fs::rename(from, to).map_err(at("rename to", to))?;
     fail_point("files.renamed");

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 
 use super::files;
 
+/// The location of the database's binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Install {
+    /// The path of the binary. For a multi-file release, it leads through `link`.
     program: PathBuf,
     /// For a multi-file release, the symbolic link to the directory that contains the binary.
     link: Option<PathBuf>,
@@ -27,7 +29,8 @@ impl Install {
         self.link.as_deref()
     }
 
-    /// Returns the path that a swap replaces: the link if there is one, and otherwise the binary.
+    /// Returns the path that an update replaces: the link if there is one, and otherwise the
+    /// binary.
     pub fn swap_path(&self) -> &Path {
         self.link.as_ref().unwrap_or(&self.program)
     }

@@ -1,6 +1,8 @@
-//! Counts of what a database holds, and the comparison of two counts. Pure.
+//! An inventory holds the record counts of a database, grouped by model (a kind of data, such as
+//! `sql` or `documents`). Comparing the inventories from before and after a restart reveals lost
+//! data. This file does no I/O.
 //!
-//! An inventory has names and numbers only, so it is safe to log and to replicate.
+//! An inventory contains no stored values, so it is safe to log and to replicate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,23 +18,25 @@ pub struct Inventory(pub BTreeMap<String, Count>);
 pub enum Count {
     /// Records per table, collection or similar.
     Exact(Items),
-    /// Records expire and reach the disk late, so only the loss of more than half counts.
+    /// Records that expire or reach the disk late. Only a drop by more than half counts as a loss.
     Approximate(Items),
     /// Why the model could not be counted.
     Unknown(String),
 }
 
+/// Record counts by the name of a table, collection or similar.
 pub type Items = BTreeMap<String, u64>;
 
 /// Records of one model that an earlier inventory has and a later one lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loss {
     pub model: String,
+    /// The number of records in the earlier inventory.
     pub total: u64,
     pub missing: u64,
     /// The tables or collections that shrank.
     pub items: Vec<String>,
-    /// One of them has no records left.
+    /// Whether any of `items` has no records left.
     pub emptied: bool,
     /// Why the model could no longer be counted.
     pub error: Option<String>,

@@ -24,7 +24,7 @@
 //! | Processes | `process`, `supervisor`, `session`, `subprocess` |
 //! | Health and traffic | `adapter`, `health`, `checks`, `readiness` |
 //! | Data | `data`, `inventory`, `protection` |
-//! | Utilities | `files`, `json_file`, `mirrored`, `boot_clock`, `http_client` |
+//! | Utilities | `files`, `json_file`, `mirrored`, `boot_clock` |
 //!
 //! See `docs/internals/host-agent.md` for the design.
 

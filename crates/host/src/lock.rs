@@ -1,7 +1,9 @@
-//! The file lock (`flock`) that allows only one executor per host.
+//! The file lock (`flock`) that allows only one executor per host. The executor is the part of the
+//! daemon that performs update actions, such as installing a binary.
 //!
 //! Child processes that perform an action share the lock. A restarted daemon therefore cannot begin
-//! an action while one from its predecessor is still running (I7).
+//! an action while one from its predecessor is still running (I7 in
+//! `docs/internals/invariants.md`).
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
@@ -37,7 +39,9 @@ pub enum Error {
 /// kill its process group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct ChildRecord {
+    /// The child's PID, which is also the ID of its process group.
     leader: u32,
+    /// The child's start time, which reveals a reused PID.
     start_ticks: u64,
 }
 

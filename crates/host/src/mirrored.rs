@@ -100,7 +100,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
     json_file::parse(path, &bytes).map(Some)
 }
 
-/// A file in stored format 1 has no checksum, and passes.
+/// Verifies the file's checksum. A file without one, as written in file format 1, is accepted.
 fn verify_checksum(bytes: &[u8]) -> io::Result<()> {
     let text = str::from_utf8(bytes).map_err(io::Error::other)?.trim_end();
     let fits = |(sum, fields): (&str, &str)| Digest::of(fields.as_bytes()).to_string() == sum;
@@ -137,6 +137,7 @@ mod tests {
             file.write(&note(letter, 1_900)).unwrap();
             fs::read(&file.paths[1]).unwrap()
         });
+        // Each bit of `arrived` selects whether one 512-byte sector has the new content.
         for arrived in 0..15 {
             let torn: Vec<u8> = (0..PADDING_BLOCK)
                 .map(|at| [old[at], new[at]][arrived >> (at / 512) & 1])

@@ -1,5 +1,5 @@
 //! The node's readiness, which tells load balancers whether to send clients to its database, and
-//! the HAProxy agent-check server that exposes it. The driver sets the value.
+//! the HAProxy agent-check server that exposes it. The host's event loop (`driver`) sets the value.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,8 +40,8 @@ pub struct ReadinessSwitch {
 }
 
 impl ReadinessSwitch {
-    /// A restarted daemon passes the state from its ledger, so that the restart does not affect
-    /// traffic.
+    /// Creates the switch. A restarted daemon passes the state that it had persisted, so that the
+    /// restart does not affect traffic.
     pub fn new(state: State, reason: &str) -> Self {
         let (now, _) = watch::channel(Readiness {
             state,

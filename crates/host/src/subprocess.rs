@@ -34,7 +34,7 @@ pub enum Error {
 }
 
 /// Runs a command with `input` on its standard input and `node` in the variable `NODE`. Succeeds if
-/// it exits with 0.
+/// it exits with 0, or if `argv` is empty.
 pub async fn run(argv: &[String], node: &str, input: &str, within: Duration) -> Result<(), Error> {
     run_with(argv, &[("NODE", node)], input, None, within).await
 }

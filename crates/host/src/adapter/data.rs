@@ -1,5 +1,7 @@
-//! The `Adapter` methods behind the data checks, which count and hash the database's records for
-//! each data model (such as SQL tables, keys or documents).
+//! The `Adapter` methods behind the data checks, which verify that a restart loses no records.
+//!
+//! A model is one kind of data, such as SQL tables, keys or documents. An inventory holds the
+//! record counts of each model.
 
 use std::path::Path;
 
@@ -21,7 +23,8 @@ impl Adapter {
         }
     }
 
-    /// Returns what the inventory leaves out, or why there is none. Cheap enough for a preview.
+    /// Returns a description of the data that the inventory omits, or `None` if it omits nothing.
+    /// Fails with the reason if no inventory can be taken. Cheap enough for a plan's preview.
     pub async fn inventory_limits(&self) -> Result<Option<&'static str>, String> {
         match self {
             Self::Aegis(server) => server.probe_inventory().await.map(|()| Some(aegis::LIMITS)),
@@ -65,7 +68,8 @@ impl Adapter {
         }
     }
 
-    /// Returns the row counts of the replicated tables on the node at `address`.
+    /// Returns the row counts of the replicated tables on the node at `address`, or `None` if they
+    /// cannot be read.
     pub async fn row_counts(&self, address: &str) -> Option<Items> {
         match self {
             Self::Aegis(aegis) => aegis.tables(address).await.ok(),

@@ -12,11 +12,13 @@ use axum::body::Bytes;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use tokio::runtime::Handle;
 
-/// The digest of a JSON value, and its length if it is an array.
+/// The digest of a JSON value, and the count that it represents, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Summary {
     pub digest: Digest,
+    /// The number of elements, if the value is an array.
     pub length: Option<u64>,
+    /// The value itself, if it is a non-negative integer.
     pub number: Option<u64>,
 }
 
@@ -38,7 +40,7 @@ fn of_reader(reader: impl Read) -> Result<BTreeMap<String, Summary>, String> {
     fields.map_err(|_| "the response is incomplete or not a JSON object".to_owned())
 }
 
-/// Combines digests so that their order does not matter.
+/// Combines named digests by adding them as 256-bit integers, so their order does not matter.
 #[derive(Default)]
 pub struct Unordered([u8; 32]);
 
@@ -56,6 +58,7 @@ impl Unordered {
     }
 }
 
+/// Exposes an async response body as a blocking reader, for the JSON parser.
 struct BlockingBody {
     response: reqwest::Response,
     runtime: Handle,
@@ -76,6 +79,7 @@ impl Read for BlockingBody {
     }
 }
 
+/// Visits the top-level object and summarizes each of its fields.
 struct TopLevel;
 
 impl<'de> Visitor<'de> for TopLevel {
@@ -94,11 +98,14 @@ impl<'de> Visitor<'de> for TopLevel {
     }
 }
 
+/// Visits any value below the top level.
 #[derive(Clone, Copy)]
 struct Nested {
+    /// Whether an array encloses this value. If so, the order of its own elements matters.
     in_array: bool,
 }
 
+/// Hashes `bytes` with a type tag, so that values of different types get different digests.
 fn leaf(kind: u8, bytes: &[u8]) -> Summary {
     Summary {
         digest: Digest::of(&[&[kind], bytes].concat()),

@@ -62,6 +62,8 @@ impl Reader<'_> {
         }
         self.check_range("ELF header", 0, HEADER_LENGTH, length)?;
         let header = magic;
+        // The header has `e_ident[EI_CLASS]` at offset 4, `e_ident[EI_DATA]` at 5, `e_type` at 16
+        // and `e_machine` at 18.
         let machine = u16_at(&header, 18);
         if machine != MACHINE {
             return Err(Error::WrongMachine {
@@ -82,6 +84,7 @@ impl Reader<'_> {
     }
 
     fn check_segments(&self, header: &[u8], length: u64) -> Result<(), Error> {
+        // `e_phoff`, `e_phentsize` and `e_phnum`.
         let (offset, size, count) = (u64_at(header, 32), u16_at(header, 54), u16_at(header, 56));
         if count == 0 || u64::from(size) != SEGMENT_LENGTH {
             return Err(
@@ -92,6 +95,7 @@ impl Reader<'_> {
         self.check_range("program header table", offset, table_length, length)?;
         let table = self.bytes(offset, table_length)?;
         for segment in table.chunks_exact(SEGMENT_LENGTH as usize) {
+            // `p_offset` and `p_filesz`.
             self.check_range("segment", u64_at(segment, 8), u64_at(segment, 32), length)?;
         }
         Ok(())
@@ -100,6 +104,7 @@ impl Reader<'_> {
     /// Checks the section table. A linker writes it last, so a truncated file almost always loses
     /// it.
     fn check_sections(&self, header: &[u8], length: u64) -> Result<(), Error> {
+        // `e_shoff`, `e_shentsize` and `e_shnum`.
         let (offset, size, count) = (u64_at(header, 40), u16_at(header, 58), u16_at(header, 60));
         if offset == 0 || count == 0 {
             return Ok(());
@@ -111,6 +116,7 @@ impl Reader<'_> {
         self.check_range("section header table", offset, table_length, length)?;
         let table = self.bytes(offset, table_length)?;
         for section in table.chunks_exact(SECTION_LENGTH as usize) {
+            // `sh_type` is at offset 4, `sh_offset` at 24 and `sh_size` at 32.
             if u32_at(section, 4) != SECTION_NOBITS {
                 self.check_range("section", u64_at(section, 24), u64_at(section, 32), length)?;
             }

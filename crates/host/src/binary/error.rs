@@ -41,11 +41,14 @@ pub enum Error {
     NoSpace(SpaceShortage),
     #[error("{0}")]
     UrlNotAllowed(NotAllowed),
-    /// The source is unreachable, or the transfer was interrupted.
+    /// The download source (a release server, another member or an upload) is unreachable, or the
+    /// transfer was interrupted.
     #[error("failed to {doing} {url}: {trouble}")]
     Origin {
+        /// The operation, worded to follow "failed to".
         url: String,
         doing: &'static str,
+        /// The cause of the failure.
         trouble: FetchError,
     },
     #[error("{url} returned HTTP status {status}{}", fetch_error::status_hint(*.status, .proxy.as_deref()))]
@@ -127,7 +130,8 @@ pub enum Error {
         .path.display()
     )]
     ModifiedConcurrently { path: PathBuf },
-    /// The deadline for the swap has passed. The installed binary is unchanged.
+    /// The restart permit, the leader's time-limited permission to restart this node, expired
+    /// before the binary was replaced. The installed binary is unchanged.
     #[error("the restart permit expired before the binary was replaced")]
     PermitExpired,
     #[error("the test run of {} {outcome}: {output}", .path.display())]
@@ -139,7 +143,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns a stable `snake_case` code that identifies the error.
+    /// Returns a stable `snake_case` code that identifies the error. Scripts match on these codes,
+    /// so some differ from the names of their variants.
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Staging(_) | Self::Applying(_) => "file_unusable",
@@ -201,7 +206,8 @@ impl Error {
         }
     }
 
-    /// Whether the same operation may succeed later without operator action.
+    /// Whether the error is transient, so the same operation may succeed later without operator
+    /// action.
     pub fn is_worth_a_retry(&self) -> bool {
         match self {
             Self::Origin { trouble, .. } => trouble.is_transient(),

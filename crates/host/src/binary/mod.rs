@@ -1,20 +1,20 @@
-//! Manages the database's binaries on this host: download, verification, backup and installation.
+//! Manages the database's binaries on this host: download, verification, backup, installation and
+//! pruning.
 //!
 //! An update moves a binary through these steps:
 //!
-//! 1. `download` fetches it from an origin (a web server or a local file), another member or an
-//!    upload, and stores it under its SHA-256 digest.
+//! 1. `fetch` downloads it from an origin (a web server or a local file), another member or an
+//!    upload, and stores it under its SHA-256 digest. `archive` extracts it if necessary.
 //! 2. `stage` checks that it is a complete executable for this architecture, and `probe` runs it
 //!    once.
-//! 3. `backup` saves the running binary for a rollback.
-//! 4. `apply` writes the new binary next to the install path and then swaps it in with one atomic
-//!    rename.
+//! 3. `install::backup` saves the running binary for a rollback.
+//! 4. `install::apply` writes the new binary next to the install path and then swaps it in with one
+//!    atomic rename.
 //!
-//! Every file is identified by its digest. Each step first checks whether its result already
-//! exists, so it is safe to repeat after a crash.
+//! Every file is identified by its digest, and each step is safe to repeat after a crash.
 //!
 //! Apart from the short test run of a new binary, this module starts and stops no processes. That
-//! is the job of `agent::process`.
+//! is the job of `crate::process`.
 
 pub mod archive;
 pub mod disk_space;

@@ -48,8 +48,8 @@ impl Probe {
     }
 
     /// Runs `binary` in a new session with an empty environment, and then kills anything left in
-    /// its process group. The child inherits `lock`, so a restarted daemon cannot begin an action
-    /// while it is alive.
+    /// its process group. The child inherits the executor's file lock, so a restarted daemon cannot
+    /// begin an action while the child is alive.
     pub async fn run(&self, binary: &Path, lock: Option<&ExecutorLock>) -> Result<(), Error> {
         let failed = |outcome: String, output: &File| Error::ProbeFailed {
             path: binary.to_owned(),
@@ -111,7 +111,8 @@ impl Probe {
     }
 }
 
-/// Records the child's process group in the lock, so that a restarted daemon can find it.
+/// Records the child's process group next to the lock file, so that a restarted daemon can kill it.
+/// `leader` is the group's ID, and `None` clears the record.
 async fn record_process_group(
     lock: Option<&ExecutorLock>,
     leader: Option<u32>,

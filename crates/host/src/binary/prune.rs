@@ -1,5 +1,5 @@
 //! Removes unused binaries and abandoned partial downloads from a directory. The caller decides
-//! which binaries are still needed, based on the host's ledger.
+//! which binaries are still needed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,8 +16,9 @@ use crate::files::at;
 /// fails within a minute. A cancelled download or a daemon crash can leave a large one behind.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
 
-/// Removes the binaries in `directory` other than the `needed` ones and the newest of the rest, and
-/// returns how many it removed. Blocking.
+/// Removes the binaries in `directory` other than the `needed` ones and the newest `keep_count` of
+/// the rest, and returns how many it removed. Also removes abandoned partial downloads, without
+/// counting them. Blocking.
 pub fn prune(
     directory: &Path,
     needed: &BTreeSet<Digest>,

@@ -1,5 +1,5 @@
 //! Copies the database's data directory before a release that changes the data format
-//! (`--back-up-data`), and restores the copy when the previous binary is rolled back to.
+//! (`--back-up-data`), and restores the copy in a rollback to the previous binary.
 //!
 //! Data is copied and restored only while the database is stopped. The copies are stored inside the
 //! data directory, so they are on the same file system regardless of mount points:
@@ -8,8 +8,8 @@
 //! DATA_DIR/.aegis-updates/
 //!     PLAN-DIGEST/   the data as binary DIGEST left it before PLAN
 //!     copying/       a copy in progress
-//!     going-back/    a copy that is being restored
-//!     given-up/      the data that the last restore replaced
+//!     going-back/    a copy that is being restored (`RESTORING`)
+//!     given-up/      the data that the last restore replaced (`REPLACED`)
 //!     outdated/      a copy that must no longer be restored
 //! ```
 
@@ -27,7 +27,8 @@ use super::files::{self, Error, at, entries, rename_durably, run_blocking, sync_
 use super::lock::ExecutorLock;
 
 const COPY_ROOT: &str = ".aegis-updates";
-/// The copies that the data checks keep. They are not part of the data either.
+/// The directory in which `crate::protection` keeps its own, separate copies. Like `COPY_ROOT`, it
+/// is never copied or restored.
 pub const COPIES: &str = ".aegis-updates-copies";
 /// Holds a copy until it is complete.
 const COPYING: &str = "copying";
@@ -109,8 +110,8 @@ impl DatabaseDataDir {
         Ok(kept.await?)
     }
 
-    /// Makes space for a copy of binary `of` by deleting everything except the newest copy of a
-    /// different binary. Blocking.
+    /// Makes space for a copy of the data of binary `source`, by deleting everything except the
+    /// newest copy that belongs to a different binary. Blocking.
     fn prune_copies(&self, of: &Digest) -> Result<(), Error> {
         let of = of.to_string();
         let copy_root = self.copy_root();
@@ -125,6 +126,7 @@ impl DatabaseDataDir {
                 .into_owned()
         };
         copies.sort_by_key(|path| fs::metadata(path).and_then(|known| known.modified()).ok());
+        // The name of a complete copy starts with its plan ID, which has the prefix `p-`.
         let is_other = |path: &&PathBuf| name(path).starts_with("p-") && !name(path).ends_with(&of);
         let retained = copies.iter().rfind(is_other).cloned();
         let obsolete = copies
@@ -174,7 +176,7 @@ impl DatabaseDataDir {
     }
 
     /// Moves the files of a restore in progress into place, and returns whether there was one. The
-    /// staging directory only exists once all the newer data has been moved aside.
+    /// `RESTORING` directory exists only once all the newer data has been moved aside.
     fn finish_restore(&self) -> Result<bool, Error> {
         let restoring = self.copy_root().join(RESTORING);
         if !restoring.exists() {

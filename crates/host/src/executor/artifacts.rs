@@ -1,5 +1,6 @@
-//! Actions on binaries: staging a release, saving the previous binary, preparing the new one next
-//! to the install path, and swapping it in.
+//! Actions on binaries: staging a release, saving the previous binary and checking that backup,
+//! preparing the new binary next to the install path, and swapping it in with an atomic rename.
+//! Also pins the release repository's root.
 
 use std::path::PathBuf;
 
@@ -81,8 +82,8 @@ impl Executor {
             .await
     }
 
-    /// Pins the release repository's root as soon as the log names one. Later log entries cannot
-    /// replace it.
+    /// Stores the release repository's root metadata as this host's trust anchor, as soon as the
+    /// Raft log has one. Later log entries can replace it only with a root that it has signed.
     pub(super) async fn pin_root(&self) {
         let (repository, _) = self.link.repository();
         if let Some(repository) = &repository
@@ -223,8 +224,12 @@ impl Executor {
         }
     }
 
-    /// Renames the prepared binary over the install path. `not_after_ms` is when the restart permit
-    /// expires.
+    /// Renames the prepared binary over the install path. If `locked` is set, it is installed
+    /// without execute permission.
+    ///
+    /// `not_after_ms` is the expiry of the restart permit, the leader's time-limited permission to
+    /// restart this node. It is `None` for a revert, which reinstalls the old binary and needs no
+    /// permit.
     ///
     /// A file that `prepare` verified is not hashed again, because the permit is short and a binary
     /// can be large.

@@ -1,5 +1,5 @@
-//! Actions on the database's data: running the data checks, and copying or restoring the data
-//! directory or a database backup while the database is stopped.
+//! Actions on the database's data: running the data checks (`protection`), and copying or restoring
+//! the data directory or a database backup while the database is stopped.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::host_machine::{
@@ -71,8 +71,9 @@ impl Executor {
         run_blocking(move || data.is_some_and(|data| data.needs_restore(&program))).await
     }
 
-    /// Called when `good` is saved as the last good binary. If it is running, the current data is
-    /// valid for it, so its old data-directory copy must never be restored.
+    /// Marks the data-directory copy of `good` as outdated if that binary is running. Called when
+    /// `good` is saved as the last good binary. The current data is then valid for it, so the old
+    /// copy must never be restored.
     pub(super) async fn retire_copy(&self, good: Digest) -> Result<(), Failure> {
         let Some(data) = self.paths.data.clone() else {
             return Ok(());
@@ -111,7 +112,8 @@ impl Executor {
         {
             return Ok(());
         }
-        // On a retry the binary is already installed, so no swap has set the start lock.
+        // Remove the binary's execute permission during the restore. The swap normally does this,
+        // but a retry has no swap.
         let install = self.paths.install.clone();
         let locked = run_blocking(move || start_lock::lock(&install)).await;
         locked.map_err(|error| data_failure(error.into()))?;

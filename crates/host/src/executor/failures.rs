@@ -1,5 +1,5 @@
-//! Converts host errors into the `Failure` values that the agent's state machine handles. The
-//! failure's kind tells it whether a retry can help.
+//! Converts host errors into the `Failure` values that the host state machine handles. The
+//! failure's kind determines whether it retries.
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::failure::Class;

@@ -1,5 +1,6 @@
-//! Fetches releases to this host, either when a plan stages one or in advance (a prefetch), if the
-//! cluster will roll one automatically in its next maintenance window.
+//! Verifies the signatures of releases and fetches them to this host. This happens when a plan
+//! stages a release, or in advance (a prefetch) if the cluster will install one automatically in
+//! its next maintenance window.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -79,8 +80,9 @@ impl Executor {
 }
 
 impl Fetcher {
-    /// Verifies that this host may run `target` and returns its signed entry, or `None` if the host
-    /// requires no signature.
+    /// Verifies that this host may run `target` and returns its signed entry. Returns `None` if no
+    /// release repository is trusted or the host allows unsigned releases. `running` is the version
+    /// that `target` would replace, if known.
     pub async fn verify_release(
         &self,
         target: &Binary,

@@ -3,6 +3,8 @@
 //! Hooks are commands that run when the node is drained or returns to rotation, when a database
 //! backup must be restored, or when a plan names them. Checks decide whether a new release works on
 //! this host. The file is read again for each use.
+//!
+//! Hook names follow the same rules as node names, so they use the type `NodeName`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -108,8 +110,8 @@ impl HookRunner {
         run_blocking(move || read()).await
     }
 
-    /// Returns a problem to report to the operator: a failing check during the soak, or a failed
-    /// `after_undrain` hook.
+    /// Returns a problem to report to the operator: a failing check during the soak (the
+    /// observation period after an update), or a failed `after_undrain` hook.
     pub fn problem(&self, step: Option<Step>) -> Option<String> {
         let check_failure = || locked(&self.check_failure).clone();
         let check_failure = (step == Some(Step::Soaking)).then(check_failure).flatten();

@@ -1,11 +1,12 @@
-//! Runs the actions (`Effect`) that the agent's state machine chooses, one at a time, on the real
+//! Runs the actions (`Effect`) that the host state machine chooses, one at a time, on the real
 //! host.
 //!
-//! Every action is idempotent: it first checks whether its work is already done, and succeeds if
-//! so. A restarted daemon can therefore repeat the action that was in progress. The state machine
-//! in `agent::machine` decides which action comes next and what each outcome means.
+//! Every action is safe to repeat, so a restarted daemon can run the one that was in progress
+//! again. The state machine, `host_machine` in the `core` crate, decides which action comes next
+//! and what each outcome means.
 //!
-//! This file defines `Executor` and dispatches the actions. The submodules implement them by topic.
+//! This file defines `Executor`, dispatches the actions and triggers the periodic housekeeping. The
+//! submodules implement them by topic.
 
 mod artifacts;
 mod data;
@@ -52,12 +53,14 @@ use crate::cluster_link::ClusterLink;
 
 /// Performs actions on this host's files, the database's process and the database's API.
 pub struct Executor {
+    /// The file that durably records this host's progress.
     ledger: LedgerFile,
     adapter: Arc<Adapter>,
     process: Arc<dyn ProcessManager>,
     link: Arc<dyn ClusterLink>,
     paths: HostPaths,
     local: Arc<HookRunner>,
+    /// Runs the data checks. `None` disables them.
     protector: Option<Protector>,
     /// Held for as long as this daemon runs actions. Child processes inherit it.
     lock: ExecutorLock,
@@ -255,6 +258,7 @@ impl HostEffects for Executor {
         Box::pin(async move { self.adapter.drain(&self.link.peers()).await })
     }
 
+    /// Also runs the periodic housekeeping, because the driver calls this every second.
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, manager::Error>> {
         Box::pin(async move {
             self.prune().await;

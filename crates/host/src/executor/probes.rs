@@ -1,5 +1,5 @@
 //! Probes the database's process, installed binary and health endpoint, and builds the health
-//! sample for the leader. The agent's state machine interprets the results.
+//! sample for the leader. The host state machine interprets the results.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
@@ -21,7 +21,7 @@ use crate::readiness::{ReadinessSwitch, State};
 const LOCKED: &str = "the binary is locked until a plan starts the database";
 
 impl Executor {
-    /// Runs one health probe. The duration limits how long the database may take to respond.
+    /// Runs one health probe. `drained` is copied into the result.
     pub(super) async fn probe_database(
         &self,
         drained: bool,
@@ -73,6 +73,7 @@ impl Executor {
         }
     }
 
+    /// Whether the installed binary's execute permission has been removed to delay its start.
     async fn is_locked(&self) -> bool {
         let install = self.paths.install.clone();
         run_blocking(move || start_lock::is_locked(&install)).await
@@ -126,7 +127,8 @@ impl Executor {
         .await
     }
 
-    /// Builds the health sample that is sent to the leader every second, from the latest `probe`.
+    /// Builds the health sample that is sent to the leader every second, from the latest `probe`
+    /// and the `ledger`, the host's record of its update progress.
     pub(super) async fn build_sample(
         &self,
         ledger: &Ledger,

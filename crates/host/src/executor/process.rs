@@ -31,8 +31,8 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
-    /// Releases the start lock, starts the database, and verifies that it runs the binary with this
-    /// digest.
+    /// Restores the binary's execute permission if it was removed, starts the database, and
+    /// verifies that it runs the binary with this digest.
     pub(super) async fn start(
         &self,
         digest: &Digest,
@@ -71,8 +71,8 @@ impl Executor {
     }
 }
 
-/// Converts a process identity to the state machine's `Process`. The flag is whether the process
-/// manager restarts it after a crash.
+/// Converts a process identity to the state machine's `Process`. `auto_restarts` is whether the
+/// process manager restarts it after a crash.
 pub fn to_process(identity: ProcessIdentity, auto_restarts: bool) -> Process {
     Process {
         pid: identity.pid,

@@ -1,5 +1,5 @@
-//! Periodically removes files that this host no longer needs: old binaries, and a prepared binary
-//! whose update never reached this node.
+//! Periodically removes files that this host no longer needs: old binaries, and a binary that was
+//! prepared next to the install path for an update that never reached this node.
 
 use std::num::NonZeroUsize;
 use std::sync::PoisonError;
@@ -24,13 +24,14 @@ const STAGED_KEPT: usize = 2;
 const BACKUPS_KEPT: usize = 4;
 
 impl Executor {
-    /// Records the binaries that the ledger references, to protect them from pruning.
+    /// Records the binaries that the ledger (the host's record of its update progress) references,
+    /// to protect them from pruning.
     pub(super) fn record_needed(&self, ledger: &Ledger) {
         *self.needed.lock().unwrap_or_else(PoisonError::into_inner) = ledger.needed_binaries();
     }
 
-    /// Returns the digests of the signed releases that can be rolled next. They are kept because an
-    /// operator may have uploaded them to a cluster that cannot download them again.
+    /// Returns the digests of the signed releases that can be installed next. They are kept because
+    /// an operator may have uploaded them to a cluster that cannot download them again.
     fn offered(&self) -> impl Iterator<Item = Digest> {
         let (repository, _) = self.link.repository();
         let offers = repository.map(|repository| repository.metadata.offers);

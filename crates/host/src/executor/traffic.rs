@@ -1,5 +1,5 @@
-//! Actions that concern the database's traffic: draining, waiting for connections to close,
-//! flushing, and asking peers whether the node has rejoined.
+//! Actions that concern the database's traffic: draining and undraining, waiting for connections to
+//! close, flushing, and asking peers whether the node has rejoined.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,6 +60,8 @@ impl Executor {
         }
     }
 
+    /// Flushes the database's buffered writes. If `delegates` is set, first asks it to hand over
+    /// in-flight client work to the next process.
     pub(super) async fn flush(
         &self,
         time_limit: Millis,
@@ -94,6 +96,8 @@ impl Executor {
         ))
     }
 
+    /// Returns the peer's name and when it last saw this node (`None` if it does not list the
+    /// node). Returns `None` if the peer is unhealthy or cannot be queried.
     async fn ask_peer(&self, peer: &Peer) -> Option<(String, Option<u64>)> {
         if !self.adapter.health_of(peer).await?.healthy {
             return None;

@@ -71,6 +71,8 @@ impl ProcessManager for BuiltinManager {
         Box::pin(async { Ok(()) })
     }
 
+    /// Ignores `stays_down`, because the supervisor always waits for a start request or for its own
+    /// timeout.
     fn stop(&self, timeout: Duration, _: bool) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.ensure_supervisor().await?;
@@ -112,8 +114,8 @@ impl ProcessManager for BuiltinManager {
         Box::pin(async move {
             match self.status().await {
                 Err(Error::NoSupervisor { source, .. }) if is_gone(&source) => {}
-                // A supervisor that is merely slow still holds its lock, so a second one would exit
-                // immediately.
+                // A supervisor exists, even if it is slow to respond. It still holds its lock, so a
+                // second one would exit immediately.
                 Ok(_) => {
                     self.request_reexec().await;
                     return Ok(None);

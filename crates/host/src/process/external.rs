@@ -1,10 +1,13 @@
 //! Controls a database that stays under an external process manager: systemd, PM2 or configured
 //! commands.
 //!
-//! For a planned restart, the agent sends one SIGTERM directly to the database. The manager then
-//! starts the newly installed binary, even if the daemon has died in between. The agent sends a
-//! start request only if the manager is delaying the restart, has given up or has stopped the
-//! service.
+//! For a planned restart, the daemon normally sends one SIGTERM directly to the database. The
+//! manager then starts the newly installed binary, even if the daemon has died in between. The
+//! daemon sends a start request only if the manager is delaying the restart, has given up or has
+//! stopped the service.
+//!
+//! The daemon stops the database through the manager instead if it must stay down, or if the
+//! manager does not restart it automatically.
 
 use std::path::PathBuf;
 use std::process::{Output, Stdio};

@@ -139,6 +139,7 @@ impl ProcessEntry {
             watch,
             serde_json::Value::Null | serde_json::Value::Bool(false)
         );
+        // PM2's default `kill_timeout` is 1,600 ms.
         let kills_early = kill_timeout.unwrap_or(1_600) < MIN_KILL_TIMEOUT_MS;
         let name = &self.name;
         let stop_blocker = kills_early.then(|| {
@@ -194,6 +195,7 @@ pub fn is_pm2(pid: u32) -> bool {
 }
 
 impl Pm2Daemon {
+    /// Finds the `pm2` program on the daemon's `PATH`, or else next to its Node.js binary.
     fn find_cli(&self) -> Option<PathBuf> {
         let beside = proc::executable_path(self.pid).and_then(|node| {
             let directory = node.parent()?;

@@ -1,4 +1,8 @@
-//! Compares the restarted database with its baseline, before it returns to rotation.
+//! Compares the restarted database's record counts with its baseline (the counts from before the
+//! stop), before the node returns to rotation.
+//!
+//! Counts are grouped by model, a kind of data such as `sql` or `documents`. A model is busy if its
+//! counts changed while they were sampled, so a lower count may not be a loss.
 
 use std::collections::BTreeSet;
 
@@ -11,6 +15,8 @@ use crate::adapter::REPLICATED_MODEL;
 use crate::inventory::{Inventory, Loss};
 
 impl Protector {
+    /// Runs the comparison and returns notes for the operator. Fails permanently if data is
+    /// missing.
     pub(super) async fn compare(&self) -> Result<DataOutcome, Failure> {
         let state = self.load().await.map_err(transient_failure)?;
         let mut notes = state.notes.clone();
@@ -31,6 +37,8 @@ impl Protector {
         })
     }
 
+    /// Fails if the restart lost records that the plan does not accept losing. Returns notes on any
+    /// other differences.
     async fn find_losses(
         &self,
         restart: &Restart,
@@ -71,7 +79,8 @@ impl Protector {
             );
             return Ok(notes);
         }
-        // Clients that bypass the balancer may be deleting. The saved copy shows what the binary does.
+        // Clients that bypass the load balancer may be deleting records. To tell that from a loss,
+        // run the old and the new binary on the copy that was saved at the stop.
         let is_doubtful = |loss: &mut Loss| busy.contains(&loss.model) && loss.error.is_none();
         let doubtful: Vec<_> = losses.extract_if(.., is_doubtful).collect();
         if !doubtful.is_empty() {

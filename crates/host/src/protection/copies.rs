@@ -1,10 +1,11 @@
-//! Copies of the data directory. They are kept inside it, so that reflinks work. Blocking.
+//! Creates, restores and removes the copies of the database's data directory that the data checks
+//! use. They are kept inside it, so that reflinks work. All functions here block.
 //!
 //! ```text
 //! DATA_DIR/.aegis-updates-copies/
-//!     DIGEST/    the data as that binary left it before a roll
+//!     DIGEST/    the data as binary DIGEST left it before an update
 //!     newer/     the data as it was before the last rollback
-//!     scratch/   a rehearsal's copy, or a copy that is not complete
+//!     scratch/   the copy for a rehearsal (a sandboxed test run), or an incomplete copy
 //! ```
 
 use std::fs::{self, DirBuilder, File, Metadata};
@@ -26,30 +27,33 @@ use crate::{data, files};
 pub const DIRECTORY: &str = COPIES;
 pub const NEWER: &str = "newer";
 const SCRATCH: &str = "scratch";
-/// Inside a copy: the restart that it belongs to.
+/// A file inside each copy that identifies the restart for which it was made.
 const ID_FILE: &str = ".aegis-updates-id";
 const COPY_ATTEMPTS: usize = 5;
-/// Ends a cycle of symbolic links.
+/// The deepest directory level that is copied. It stops a cycle of symbolic links.
 const DEPTH_MAX: usize = 32;
 /// Left free for the live database's own writes.
 const RESERVE_BYTES: u64 = 64 << 20;
 
-/// Saves the data of a stopped database, then restores files from an earlier copy.
+/// A job that saves the data of a stopped database, and then restores files from an earlier copy.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Save {
     pub data_dir: PathBuf,
+    /// The name of the new copy: a binary's digest, or `NEWER`.
     pub name: String,
-    /// A repeated job keeps the copy with this id, because the restore may have changed the data.
+    /// Identifies the restart. If the copy already has this ID, a repeated job does not replace it,
+    /// because the first attempt's restore may have changed the data.
     pub id: String,
-    /// The copies of all other binaries are deleted.
+    /// The binaries whose copies are kept. The copies of all others are deleted.
     pub keep: Vec<Digest>,
     pub restore: Restore,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Restore {
+    /// The binary whose copy is restored.
     pub from: Digest,
-    /// Relative to the data directory.
+    /// The paths to restore, relative to the data directory. If empty, nothing is restored.
     pub files: Vec<String>,
 }
 
@@ -88,10 +92,11 @@ impl Save {
 
     fn restore(&self, copy: &Path) -> Result<(), Error> {
         for name in &self.restore.files {
-            // Without this check, a deleted copy would "restore" an empty model.
+            // Without this check, restoring from a deleted copy would only delete the live files.
             fs::metadata(copy.join(ID_FILE)).map_err(at("find the copy", copy))?;
             let (saved, live) = (copy.join(name), self.data_dir.join(name));
-            // A directory may be a mount point or a link to another disk, so only its content goes.
+            // A directory may be a mount point or a link to another disk, so remove only its
+            // contents.
             if live.is_dir() {
                 files::entries(&live)?
                     .iter()
@@ -147,6 +152,7 @@ pub fn check_room(source: &Path, data_dir: &Path) -> Result<(), String> {
         return Ok(());
     }
     let needed = data_bytes(source).saturating_add(RESERVE_BYTES);
+    // The 8 inodes cover the copy's directories and a small margin.
     require_space(&root, needed, 8).map_err(|error| format!("the data cannot be copied: {error}"))
 }
 
@@ -159,7 +165,8 @@ pub fn data_bytes(source: &Path) -> u64 {
         .sum()
 }
 
-/// Creates the directory of the copies, and rejects one that the database's user planted.
+/// Creates and returns the directory of the copies. Rejects anything else at that path, such as a
+/// symbolic link that the database's user created.
 fn root(data_dir: &Path) -> Result<PathBuf, String> {
     let root = data_dir.join(DIRECTORY);
     match DirBuilder::new().mode(0o700).create(&root) {
@@ -192,7 +199,8 @@ fn size(path: &Path, depth: usize) -> u64 {
     }
 }
 
-/// Follows symbolic links. A link that was copied as a link would lead a rehearsal to live data.
+/// Copies `from` recursively, and adds the files that kept changing to `torn`. Symbolic links are
+/// followed, because a copied link would give a rehearsal access to live data.
 fn copy_tree(from: &Path, to: &Path, depth: usize, torn: &mut Vec<PathBuf>) -> Result<(), Error> {
     let mut copy = || {
         let found = fs::metadata(from).map_err(at("read", from))?;
@@ -219,7 +227,7 @@ fn copy_tree(from: &Path, to: &Path, depth: usize, torn: &mut Vec<PathBuf>) -> R
         copy_attributes(&found, to)
     };
     match copy() {
-        // The live database deleted it meanwhile.
+        // The running database deleted the file during the copy.
         Err(error) if error.is_not_found() && !from.exists() => Ok(()),
         result => result,
     }
@@ -237,7 +245,8 @@ fn copy_file(from: &Path, to: &Path) -> Result<bool, Error> {
         let target = File::create(to).map_err(at("create", to))?;
         copy::copy_contents(&source, &target).map_err(at("copy to", to))?;
         if before.0 == 0 {
-            // Aegis truncates a file before it rewrites it.
+            // Aegis truncates a file before it rewrites it, so wait to see whether an empty file
+            // grows.
             #[expect(
                 clippy::disallowed_methods,
                 reason = "the helper process has nothing else to do"

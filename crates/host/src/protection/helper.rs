@@ -1,8 +1,10 @@
-//! Runs privileged work in a separate process: `aegis-updates data-helper`.
+//! Runs the privileged work of the data checks in a separate process: `aegis-updates data-helper`.
+//! This file has both the daemon's side (`Helper`) and the helper's entry point (`execute`).
 //!
 //! The daemon's systemd unit forbids namespaces, firewall rules and writes to most directories.
 //! Under systemd the helper is therefore a transient unit. It receives its job in a file and writes
-//! the result beside it. Deleting the job file cancels a trial.
+//! the result next to it. Deleting the job file cancels a trial, which is a test run of binaries on
+//! a copy of the data.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
@@ -24,24 +26,28 @@ use crate::install::Install;
 use crate::process::ProcessIdentity;
 use crate::{files, json_file};
 
-/// The administration tools are not on every user's path.
+/// The search path for `ip`, `nft` and similar tools, which are not on every user's `PATH`.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Job {
     /// Checks that namespaces can be created.
     ProbeSandbox,
-    /// Checks that the redirect rule can be installed.
+    /// Checks that the nftables rule for `Listen` can be installed.
     ProbeListener,
+    /// Runs binaries on a copy of the data, in a sandbox.
     Trial(trial::Trial),
     /// Removes the scratch copy from this data directory.
     RemoveScratch(PathBuf),
     /// Checks that a copy of this data directory would fit.
     CheckRoom(PathBuf),
+    /// Saves a copy of the data, and restores files from an earlier one.
     Save(copies::Save),
+    /// Stores the writes that peers replicate while the database is down, and replays them.
     Listen(listener::Settings),
 }
 
+/// Wraps a job or a result, because `json_file` stores only JSON objects.
 #[derive(Serialize, Deserialize)]
 struct Document<T> {
     content: T,
@@ -79,7 +85,7 @@ impl Helper {
             .map_err(describe)
     }
 
-    /// Runs a job to its end.
+    /// Runs a job and waits for its result.
     pub(super) async fn run<T: DeserializeOwned>(&self, job: Job) -> Result<T, String> {
         let file = JobFile(self.write(job).await?);
         let unit = self.transient_unit.as_ref();
@@ -122,7 +128,7 @@ impl Helper {
             files::remove_durably(&path).map_err(describe)?;
             if let Ok(Job::Trial(trial)) = job {
                 let helper = self.clone();
-                // It waits for the old trial to end, which must not hold up the caller.
+                // The removal waits for the old trial to end, so run it in the background.
                 tokio::spawn(
                     async move { helper.run::<()>(Job::RemoveScratch(trial.data_dir)).await },
                 );
@@ -157,6 +163,7 @@ impl Helper {
     }
 }
 
+/// Returns the prefix of this daemon process's job file names.
 fn owner_prefix() -> String {
     let pid = std::process::id();
     format!(
@@ -172,7 +179,8 @@ pub fn read(path: &Path) -> Result<Job, String> {
         .ok_or_else(|| "the job was cancelled".to_owned())
 }
 
-/// The helper process. `isolated` is set for the part of a trial that runs inside the namespaces.
+/// Runs `job` in the helper process. `path` is its job file. `isolated` is set for the part of a
+/// trial that runs inside the namespaces.
 pub async fn execute(
     job: Job,
     path: &Path,
@@ -219,7 +227,8 @@ pub async fn execute(
     }
 }
 
-/// A helper can outlive its daemon, so the next one waits for it.
+/// Takes the lock on the data copies. A helper can outlive its daemon, so a later helper must wait
+/// for it.
 fn lock_copies(directory: &Path) -> Result<File, String> {
     let path = directory.join("copies.lock");
     let file = File::create(&path)
@@ -231,7 +240,7 @@ fn lock_copies(directory: &Path) -> Result<File, String> {
     Ok(file)
 }
 
-/// Prepares a system tool such as `ip` or `nft`.
+/// Returns a command for a system tool such as `ip` or `nft`.
 pub(super) fn tool(name: &str) -> Command {
     let mut command = Command::new(name);
     command

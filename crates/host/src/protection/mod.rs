@@ -1,9 +1,18 @@
-//! Protects the database's data during a restart. `docs/data-safety.md` describes the behaviour.
+//! The data checks, which protect the database's data during a restart. See `docs/data-safety.md`.
 //!
-//! The daemon makes the decisions (`verdict`, pure) and sequences the work (`rehearsal`, `restart`,
-//! `compare`, `replay`). Work that needs more privileges than the daemon's sandbox grants runs in a
-//! helper process (`helper`): trial runs in private namespaces (`trial`), copies of the data
-//! directory (`copies`), and the listener that stores replicated writes (`listener`).
+//! The daemon runs four steps:
+//!
+//! 1. `rehearsal` runs the new binary on a copy of the data, and rejects it if records are missing.
+//! 2. `restart` counts the records before the stop, and copies or restores files before the start.
+//! 3. `compare` counts the records again after the start.
+//! 4. `replay` delivers the writes that peers replicated while the database was down.
+//!
+//! `verdict` makes the decisions without I/O, `state` persists the progress, and `preview` reports
+//! which checks apply on this host.
+//!
+//! Work that needs more privileges than the daemon's sandbox grants runs in a helper process
+//! (`helper`): trial runs in private namespaces (`trial`), copies of the data directory (`copies`),
+//! and the listener that stores replicated writes (`listener`).
 
 mod compare;
 mod copies;
@@ -31,10 +40,11 @@ use super::process::ProcessManager;
 use super::process::launch::{Launch, argument};
 use crate::cluster_link::ClusterLink;
 
-/// Reads how the built-in supervisor would start the database now. Blocking.
+/// Reads how the built-in supervisor would start the database now. Returns `None` under any other
+/// process manager. Blocking.
 pub type ConfiguredLaunch = Arc<dyn Fn() -> Option<Launch> + Send + Sync>;
 
-/// Runs the data effects of one host.
+/// Runs the data checks of one host.
 pub struct Protector {
     pub adapter: Arc<Adapter>,
     pub process: Arc<dyn ProcessManager>,
@@ -45,7 +55,7 @@ pub struct Protector {
     pub binaries: Vec<PathBuf>,
     /// `host:port` of the database.
     pub address: String,
-    /// Used if the database's arguments name no data directory.
+    /// The configured data directory. For Aegis, a `--data-dir` argument takes precedence.
     pub data_dir: Option<PathBuf>,
     pub configured_launch: ConfiguredLaunch,
     /// Cleared once this daemon knows that no replicated writes are stored.

@@ -1,4 +1,8 @@
-//! Describes, for a plan's preview, which data checks will apply on this host.
+//! Produces the warnings in a plan's preview about data checks that are limited or cannot run on
+//! this host.
+//!
+//! The checks count the records around a restart, rehearse the update on a copy of the data, and
+//! store the writes that peers replicate while the database is down.
 
 use std::time::Duration;
 
@@ -27,6 +31,7 @@ impl DataPreview {
         }
     }
 
+    /// Returns the warnings for the operator, from the cache if it is recent.
     pub async fn cautions(&self) -> Vec<String> {
         let mut cache = self.cache.lock().await;
         if let Some((_, cautions)) = cache

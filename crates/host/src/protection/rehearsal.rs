@@ -1,4 +1,10 @@
-//! Rehearses an upgrade or a rollback on copies of the data.
+//! Rehearses an upgrade or a rollback on copies of the data, to find out what it would lose, and
+//! decides what a rollback must restore.
+//!
+//! A trial runs one or more binaries (its steps) in turn on one copy, and takes an inventory with
+//! each: the record counts by model, such as `sql` or `documents`. The control inventory is the one
+//! that the running binary produces on the copy. A loss is volatile if any restart causes it, even
+//! with the same binary.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -94,6 +100,8 @@ impl Protector {
         let current = self.step(live.binary, &live.launch).await?;
         let mut steps = vec![self.step(task.target, &launch).await?];
         steps.extend((task.target != live.binary).then(|| current.clone()));
+        // `None` copies the live data. Step 0 is the new binary. If it failed on files that changed
+        // during the copy, try once more.
         let mut result = self.trial(task, live, None, steps.clone()).await?;
         if !result.live.torn.is_empty() && result.inventory(0).is_err() {
             result = self.trial(task, live, None, steps.clone()).await?;
@@ -178,7 +186,9 @@ impl Protector {
         verdict::judge_rollback(&facts, &task.policy)
     }
 
-    /// Decides what to restore when the current binary cannot be trusted to count. Never refuses.
+    /// Decides what to restore if the current binary is unhealthy or its counts cannot be trusted.
+    /// Data loss is reported but never blocks this rollback. `is_exact` means that no write has
+    /// reached the database since `baseline` was taken.
     pub(super) async fn plan_recovery(
         &self,
         task: &DataTask,
@@ -199,7 +209,8 @@ impl Protector {
             Err(_) if is_exact => baseline.inventory.losses(&Inventory::default()),
             Err(why) => return Err(why),
         };
-        // Against an older count, a partial difference may be ordinary deletes.
+        // If the baseline is out of date or the model was being written to, a lower count may come
+        // from ordinary deletes. Only an emptied table then counts.
         unreadable.retain(|loss| is_exact && !baseline.busy.contains(&loss.model) || loss.emptied);
         let restorable = self.restorable(&state, task.target, &unreadable);
         let facts = RollbackFacts {
@@ -215,7 +226,8 @@ impl Protector {
         verdict::judge_rollback(&facts, &DataPolicy::recovery())
     }
 
-    /// Runs the old and the new binary on the copy from the stop, where no client interferes.
+    /// Runs the old and then the new binary on the copy that was saved at the stop, which no client
+    /// can change. Returns the records that only the old one finds.
     pub(super) async fn losses_on_saved_copy(
         &self,
         task: &DataTask,
@@ -230,12 +242,15 @@ impl Protector {
         Ok(control_inventory(&result)?.losses(new_inventory(&result, 1)?))
     }
 
-    /// Whether the roll was made with `--back-up-data`, whose rollback restores everything.
+    /// Whether the update was made with `--back-up-data`, whose rollback restores the whole data
+    /// directory.
     pub(super) async fn restores_whole_directory(&self, target: Digest) -> bool {
         let data = self.data_dir.clone().map(DatabaseDataDir::new);
         run_blocking(move || data.is_some_and(|data| data.needs_restore(&target))).await
     }
 
+    /// Handles an unknown data directory. An in-memory database loses all of its records. For any
+    /// other, this is a configuration error.
     fn without_data_dir(&self, live: &Baseline) -> Result<Vec<Loss>, String> {
         if self.adapter.is_in_memory_without_data_dir() {
             Ok(live.inventory.losses(&Inventory::default()))
@@ -246,6 +261,7 @@ impl Protector {
         }
     }
 
+    /// Returns the models in `losses` whose files can be restored from the copy that `target` left.
     pub(super) fn restorable(
         &self,
         state: &State,
@@ -259,7 +275,8 @@ impl Protector {
             .collect()
     }
 
-    /// The built-in supervisor starts an old binary with the arguments that it last ran with.
+    /// Returns the trial step for the rollback target. Under the built-in supervisor, it gets the
+    /// arguments that it last ran with, as in a real rollback.
     async fn old_step(
         &self,
         state: &State,
@@ -302,7 +319,8 @@ impl Protector {
         })
     }
 
-    /// Runs `steps` on a copy of the live data, or of the copy that `saved` left.
+    /// Runs `steps` on a copy of the live data. If `saved` names a binary, the source is instead
+    /// the data that was saved when that binary was replaced.
     async fn trial(
         &self,
         task: &DataTask,
@@ -346,11 +364,13 @@ fn control_inventory(result: &TrialResult) -> Result<&Inventory, String> {
     })
 }
 
-/// An old binary that does not start can read nothing.
+/// Returns the records in `reference` that the old binary cannot read. If it did not start, that is
+/// all of them.
 fn unreadable(reference: &Inventory, old: Result<&Inventory, &str>) -> Vec<Loss> {
     reference.losses(old.unwrap_or(&Inventory::default()))
 }
 
+/// Returns a warning if the old binary cannot read all the data that the new one has written.
 fn rollback_note(new: &Inventory, old: Result<&Inventory, &str>) -> Option<String> {
     let problem = match old.map(|old| new.losses(old)) {
         Ok(losses) if losses.is_empty() => return None,

@@ -1,4 +1,7 @@
-//! The daemon's side of the write listener: starting it, keeping it alive, and reading its report.
+//! The daemon's side of the write listener, a helper process that stores the peers' replicated
+//! writes while the database is down. This file starts the listener, keeps it alive, triggers the
+//! replay and reads its report. It then compares the row counts with the peers' to detect missed
+//! writes.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,7 +23,8 @@ use crate::process::launch::argument;
 
 const POLL: Duration = Duration::from_millis(25);
 const START_TIMEOUT: Duration = Duration::from_secs(15);
-/// One effect waits this long. The host's state machine repeats it until its own deadline.
+/// How long one attempt waits for the replay. The host state machine retries until its own
+/// deadline.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Writes in flight make row counts differ for a moment, so a difference must persist.
 const ROW_COMPARISONS: usize = 5;
@@ -31,6 +35,7 @@ impl Protector {
         Control::new(&self.helper.directory)
     }
 
+    /// Whether the listener is running and receives the peers' writes.
     pub(super) fn is_holding(&self) -> bool {
         self.control().is_holding()
     }
@@ -52,7 +57,8 @@ impl Protector {
             .or_else(|why| without_listener(task, &why).map(drop))
     }
 
-    /// Redirects replicated writes to the listener. Returns a note if that is impossible but allowed.
+    /// Redirects replicated writes to the listener, and returns `None`. If that fails but the plan
+    /// accepts losing those writes, returns a note for the operator.
     pub(super) async fn hold_writes(
         &self,
         task: &DataTask,
@@ -84,6 +90,8 @@ impl Protector {
         }
     }
 
+    /// Lets the listener replay the stored writes and waits for it to finish. Pauses the plan if
+    /// any writes were dropped.
     pub(super) async fn replay(&self) -> Result<DataOutcome, String> {
         let Some(hold) = self.load().await?.hold else {
             return Ok(DataOutcome::default());
@@ -148,7 +156,7 @@ impl Protector {
         }
     }
 
-    /// Starts the listener if necessary, and waits until `is_up_to_date`.
+    /// Starts the listener if necessary, and waits until `is_done` returns true.
     async fn await_listener(
         &self,
         settings: &Settings,
@@ -271,7 +279,7 @@ impl Protector {
     }
 }
 
-/// Returns a note if the plan may proceed without the listener, and the refusal otherwise.
+/// Returns a note if the plan may proceed without the listener, and an error otherwise.
 fn without_listener(task: &DataTask, why: &str) -> Result<String, String> {
     let problem =
         format!("this host cannot store replicated writes while the database is down: {why}");

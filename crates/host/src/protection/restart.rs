@@ -1,5 +1,11 @@
-//! The data checks around the real restart: the baseline before the stop, and the copy and restore
-//! while the database is down.
+//! The data checks around a restart of the live database.
+//!
+//! Before the stop, this records the baseline: the record counts of each model, such as `sql` or
+//! `documents`. While the database is down, it copies the data directory. In a rollback, it also
+//! restores the models that the old binary cannot read.
+//!
+//! A recovery is a restart that the data checks must not block: an automatic rollback, or a restart
+//! of a database that cannot be counted. Its problems are reported as notes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,13 +23,15 @@ use crate::binary::install::start_lock;
 use crate::files::run_blocking;
 use crate::inventory::Inventory;
 
-/// Aegis retries an outgoing replicated write for 0.6 s. The node is sampled for longer than that
-/// before its stop, so those writes finish.
+/// How long the record counts are sampled. Aegis retries an outgoing replicated write for 0.6 s, so
+/// sampling for longer before the stop lets those writes finish.
 pub const SETTLE: Duration = Duration::from_secs(1);
-/// Two rolls in a row can both be rolled back.
+/// Allows two consecutive updates to both be rolled back.
 const COPIES_KEPT: usize = 2;
 
 impl Protector {
+    /// Prepares for the stop: starts storing replicated writes, records the baseline and plans the
+    /// copy.
     pub(super) async fn protect(&self, task: &DataTask) -> Result<DataOutcome, String> {
         let mut outcome = DataOutcome::default();
         let mut is_recovery = task.policy.recovery;
@@ -123,15 +131,17 @@ impl Protector {
         };
         self.update(|state| state.restart = Some(restart.clone()))
             .await?;
-        // This process manager restarts the database at once, so the drained node is copied now.
-        // A restore cannot be done early, and relies on the start lock instead.
+        // If the process manager cannot keep the database stopped, copy the drained node's data
+        // now. A restore cannot be done early, and relies on the start lock instead.
         if !can_stay_down && is_live && !restart.files_done && !restart.may_restore() {
             self.copy_and_restore(restart).await?;
         }
         Ok(())
     }
 
-    /// Leaves `restore` undecided for an unhealthy database. `before_start` decides once it is down.
+    /// Decides which models a rollback restores. If the database could not be counted (`is_live` is
+    /// false), `restart.restore` stays `None`, and `before_start` decides once the database is
+    /// down.
     async fn decide_rollback(
         &self,
         restart: &mut Restart,
@@ -143,7 +153,7 @@ impl Protector {
             baseline.inventory = Inventory::default();
             restart.files_done = true;
         } else if is_live && task.policy.skip_rehearsal {
-            // Nothing was measured, so the operator's list says what to restore.
+            // Without a rehearsal, restore the models that the operator named in `--accept-loss`.
             let mut accepted = baseline.inventory.losses(&Inventory::default());
             accepted.retain(|loss| task.policy.accepts(&loss.model));
             restart.restore = Some(self.restorable(&self.load().await?, task.target, &accepted));
@@ -161,7 +171,8 @@ impl Protector {
         Ok(())
     }
 
-    /// Whether this binary must be installed with the start lock, because its data is not in place yet.
+    /// Whether this binary must be installed without execute permission (the start lock), because
+    /// its data may have to be restored first.
     pub async fn awaits_restore(&self, binary: Digest) -> bool {
         let restart = self.load().await.unwrap_or_default().restart;
         restart.is_some_and(|restart| {
@@ -171,7 +182,8 @@ impl Protector {
 
     /// Copies and restores data while the database is down. Safe to repeat.
     pub async fn before_start(&self, binary: Digest, is_running: bool) -> Result<(), Failure> {
-        // An unreadable state fails the data effects, and must not keep the database down as well.
+        // An unreadable state file already fails the other data checks. It must not also keep the
+        // database down.
         let Some(mut restart) = self.load().await.unwrap_or_default().restart else {
             return Ok(());
         };

@@ -1,4 +1,8 @@
-//! What the data checks remember across daemon restarts.
+//! The state that the data checks persist across daemon restarts, and the methods that take a
+//! baseline from the running database.
+//!
+//! The data checks compare the record counts (the inventory) of each model, such as `sql` or
+//! `documents`, before and after a database restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,19 +25,19 @@ const SAMPLE_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct State {
-    /// Used when the database is too unhealthy to be counted.
+    /// The latest baseline. It is used if the database is too unhealthy to be counted.
     pub last_known: Option<Baseline>,
-    /// The restart whose result has not passed the comparison yet.
+    /// The restart in progress, until its record counts have passed the comparison.
     pub restart: Option<Restart>,
-    /// What each saved copy holds, oldest first.
+    /// The baseline of each saved copy of the data directory, oldest first.
     pub copies: Vec<Baseline>,
     /// Set while replicated writes are stored.
     pub hold: Option<Hold>,
-    /// Findings that no effect has reported yet.
+    /// Findings that have not been reported to the operator yet.
     pub notes: Vec<String>,
 }
 
-/// The database before a restart.
+/// The database's binary, launch settings and record counts before a restart.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Baseline {
     pub binary: Digest,
@@ -41,24 +45,26 @@ pub struct Baseline {
     pub inventory: Inventory,
     /// Models whose counts changed while they were sampled.
     pub busy: BTreeSet<String>,
-    /// Peers replicate writes to this node.
+    /// Whether peers replicate writes to this node.
     pub replicates: bool,
 }
 
+/// The progress of the data checks for one restart.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Restart {
     pub task: DataTask,
     pub baseline: Baseline,
-    /// No write has reached the database since the baseline was taken.
+    /// Whether the baseline is still exact, because no write has reached the database since.
     pub is_exact: bool,
     /// The models to restore in a rollback. `None` until that is decided.
     pub restore: Option<BTreeSet<String>>,
-    /// The copy and the restore between stop and start are complete.
+    /// Whether the copy and the restore between stop and start are complete or unnecessary.
     pub files_done: bool,
-    /// Another binary has been started on the data since the baseline.
+    /// Whether another binary has been started on the data since the baseline.
     pub is_started: bool,
 }
 
+/// The state of the listener that stores the peers' replicated writes while the database is down.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Hold {
     pub listener: super::listener::Settings,
@@ -66,10 +72,10 @@ pub struct Hold {
     pub row_gaps: RowGaps,
 }
 
-/// Own row count minus the peer's, by peer and table.
+/// This node's row count minus the peer's, by peer and table.
 pub type RowGaps = BTreeMap<String, BTreeMap<String, i64>>;
 
-/// The launch configuration holds secrets.
+/// Shows only the inventory, because the launch settings can contain secrets.
 impl std::fmt::Debug for Baseline {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.inventory.fmt(f)
@@ -77,6 +83,7 @@ impl std::fmt::Debug for Baseline {
 }
 
 impl Restart {
+    /// Whether models will be restored, or that is still undecided.
     pub fn may_restore(&self) -> bool {
         self.restore
             .as_ref()
@@ -109,7 +116,8 @@ impl Protector {
         .await
     }
 
-    /// Describes the running database. Returns `None` if it is unhealthy or has no inventory.
+    /// Takes a baseline from the running database. Returns `None` if it is unhealthy or cannot be
+    /// counted.
     pub(super) async fn observe(&self) -> Result<Option<Baseline>, String> {
         if !self.adapter.health().await.healthy {
             return Ok(None);

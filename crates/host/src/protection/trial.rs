@@ -1,8 +1,10 @@
-//! Runs binaries, one after the other, on a copy of the data in private namespaces.
+//! Runs a trial: starts binaries one after the other on a copy of the data, in private namespaces,
+//! and counts the records that each one finds. This rehearses an update before the live database is
+//! touched. It runs in the privileged helper process.
 //!
-//! The copy is mounted over the real data directory and the network has only a loopback device.
-//! A binary therefore runs with its real arguments, and cannot reach peers, clients or live data.
-//! The private PID namespace makes the kernel kill it if the helper dies.
+//! The copy is mounted over the real data directory and the network has only a loopback device. A
+//! binary therefore runs with its real arguments, and cannot reach peers, clients or live data. The
+//! private PID namespace makes the kernel kill it if the helper dies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -40,28 +42,31 @@ const LOG_LINE_CHARS: usize = 160;
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Trial {
     pub data_dir: PathBuf,
-    /// Use the copy that this binary left, instead of the live data.
+    /// If set, the source is the copy that was saved for this binary, instead of the live data.
     pub saved: Option<Digest>,
     pub steps: Vec<Step>,
-    /// Resolved in advance, because DNS is unreachable in the sandbox.
+    /// The database's address. It is resolved in advance, because DNS is unreachable in the
+    /// sandbox.
     pub address: SocketAddr,
-    /// What the live database uses.
+    /// The live database's resident memory, as an estimate of what the trial needs.
     pub memory_bytes: Option<u64>,
     pub start_timeout: Millis,
     pub stop_timeout: Millis,
-    /// The trial ends if this process does.
+    /// The daemon that requested the trial. The trial is cancelled if it exits.
     pub daemon: Option<ProcessIdentity>,
 }
 
+/// One binary to run in a trial.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Step {
     /// A binary, or the directory of a multi-file release.
     pub release: PathBuf,
     pub launch: Launch,
-    /// Models whose content is hashed.
+    /// The models (kinds of data, such as `sql`) whose content is hashed as well as counted.
     pub digests: BTreeSet<String>,
 }
 
+/// The record counts and content digests that one step found.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Observed {
     pub inventory: Inventory,
@@ -71,12 +76,13 @@ pub struct Observed {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TrialResult {
     pub live: LiveCounts,
-    /// Ends with the first step that failed.
+    /// The result of each step, up to and including the first that failed.
     pub steps: Vec<Result<Observed, String>>,
 }
 
 impl TrialResult {
-    /// Returns a step's inventory, or a predicate such as "exited with status 2".
+    /// Returns a step's record counts. The error is worded to follow "the database", as in "was not
+    /// started".
     pub fn inventory(&self, step: usize) -> Result<&Inventory, &str> {
         match self.steps.get(step) {
             Some(Ok(observed)) => Ok(&observed.inventory),
@@ -90,6 +96,7 @@ pub fn resident_bytes(pid: u32) -> Option<u64> {
     kilobytes(&format!("/proc/{pid}/status"), "VmRSS:")
 }
 
+/// Checks that this host allows the namespaces and mounts that a trial needs.
 pub async fn probe() -> Result<(), String> {
     succeed(unshare().args([
         "sh",
@@ -192,6 +199,7 @@ async fn enter_namespaces() -> Result<Vec<Result<Observed, String>>, String> {
     let mut child = command
         .spawn()
         .map_err(|error| format!("cannot run unshare: {error}"))?;
+    // Keep standard input open. The isolated process exits when it closes.
     let _lifeline = child.stdin.take();
     let output = child
         .wait_with_output()
@@ -344,7 +352,7 @@ async fn observe(
     Ok(Observed { inventory, digests })
 }
 
-/// The database saves its data on SIGTERM, and the next step reads what it saved.
+/// Stops the database with SIGTERM and waits for it to save its data, which the next step reads.
 async fn stop(child: &mut Child, limit: Millis) -> Result<(), String> {
     if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
         kill_process(pid, Signal::TERM).map_err(|error| format!("cannot be stopped: {error}"))?;

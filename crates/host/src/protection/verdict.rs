@@ -1,4 +1,8 @@
-//! Decides what the inventories mean for a plan. Pure.
+//! Decides whether an upgrade or a rollback may proceed, given the data that it would lose, and
+//! what a rollback must restore. This file does no I/O.
+//!
+//! An inventory holds the record counts of each model, a kind of data such as `sql` or `documents`.
+//! An operator accepts the loss of a model with `--accept-loss`.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +10,7 @@ use aegis_updates_core::plans::data_policy::DataPolicy;
 
 use crate::inventory::{Inventory, Loss};
 
-/// The live database around the time that its files were copied.
+/// The live database's inventories from just before and just after its files were copied.
 #[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct LiveCounts {
     pub before: Inventory,
@@ -28,14 +32,16 @@ impl LiveCounts {
         }
     }
 
-    /// Returns what a binary on the copy lacks. Concurrent writes can cause such a difference too.
+    /// Returns the live records that are missing from `on_copy`, the inventory that a binary
+    /// produced on the copy. Writes during the copy can also cause such a difference.
     pub fn suspected_losses(&self, on_copy: &Inventory) -> Vec<Loss> {
         let mut losses = self.before.minimum(&self.after).losses(on_copy);
         losses.retain(|loss| !self.torn.contains(&loss.model));
         losses
     }
 
-    /// Returns what the running binary itself loses in a restart, given its inventory on the copy.
+    /// Returns the records that any restart loses. `control` is the inventory that the running
+    /// binary produced on the copy.
     pub fn restart_losses(&self, control: &Inventory) -> Vec<Loss> {
         let busy = self.before.differences(&self.after);
         let mut losses = self.suspected_losses(control);
@@ -89,13 +95,13 @@ pub fn judge_upgrade(losses: Vec<Loss>, policy: &DataPolicy) -> Result<Vec<Strin
 /// What is known about a rollback before it starts.
 #[derive(Debug, Default)]
 pub struct RollbackFacts {
-    /// What the old binary cannot read.
+    /// The records that the old binary cannot read.
     pub unreadable: Vec<Loss>,
-    /// What any restart loses.
+    /// The records that any restart loses, even with the same binary.
     pub volatile: Vec<Loss>,
-    /// Models that the copy from before the roll can replace.
+    /// Models that can be restored from the copy that was made before the update.
     pub restorable: BTreeSet<String>,
-    /// Models whose content equals that copy's.
+    /// Models whose content has not changed since that copy, so restoring them loses nothing.
     pub unchanged: BTreeSet<String>,
 }
 

@@ -58,9 +58,11 @@ pub struct SupervisorLoop {
     /// include it.
     expected: Option<Digest>,
     backoff: Backoff,
+    /// When the database is next started automatically.
     start_at: Option<Instant>,
     restarts: u64,
     last_exit: Option<ProcessExit>,
+    /// Why the last start failed, or why it fell back to a backup binary.
     problem: Option<String>,
     /// The last log rotation error, kept so that it is logged only once.
     log_problem: Option<String>,
@@ -86,6 +88,7 @@ impl SupervisorLoop {
         // Record how an adopted process was started, so that it can be restarted the same way.
         let found = identity.filter(|identity| state.started != Some(*identity));
         if let Some(launch) = found.and_then(|identity| Launch::from_pid(identity.pid)) {
+            // Its digest is unknown, and no plan started it.
             state.record_launch(None, launch, None);
         }
         let digests = Arc::new(DigestCache::default());
@@ -296,8 +299,8 @@ impl SupervisorLoop {
         }
     }
 
-    /// Starts an allowed binary, and schedules a retry on failure. `with` is `Some` if the daemon
-    /// requested the start, and `None` for an automatic one.
+    /// Starts an allowed binary, and schedules a retry on failure. `launch_config` is `Some` if the
+    /// daemon requested the start, and `None` for an automatic one.
     async fn start(&mut self, with: Option<LaunchConfig>) -> Outcome {
         self.start_at = None;
         self.rotate_log().await;

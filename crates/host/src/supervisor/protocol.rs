@@ -21,7 +21,7 @@ pub enum Request {
     /// starts, and rejected while the database is stopping.
     Renew,
     /// Stops the database with a single SIGTERM. It stays down until a `Start` arrives or
-    /// `Settings::back_after` elapses.
+    /// `Settings::auto_start_after` elapses.
     Stop {
         timeout_ms: u64,
     },
@@ -29,6 +29,7 @@ pub enum Request {
     /// `expected`.
     Start {
         expected: Digest,
+        /// Whether to use the current configuration or the binary's earlier settings.
         with: LaunchConfig,
         /// The digest that the daemon has already computed for the installed file. Hashing a large
         /// file again on a slow disk would take minutes.

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-/// Returns the path that this process was started from, if a different file is now installed there.
-/// Blocking.
+/// Returns the path that this process was started from, if it is absolute and a different file is
+/// now installed there. Blocking.
 pub fn replaced_executable() -> Option<PathBuf> {
     let program = PathBuf::from(std::env::args_os().next()?);
     let file = |path: &Path| {

@@ -1,7 +1,9 @@
-//! Creates and edits a release repository, for publishers that have no TUF tooling of their own.
+//! Creates and edits a signed release repository, for publishers that have no tooling of their own
+//! for The Update Framework (TUF).
 //!
 //! The result is a plain directory that any web server can serve. It is standard TUF, so other
-//! tools, such as `tuftool`, can take over.
+//! tools, such as `tuftool`, can take over. The root is the metadata file that lists the trusted
+//! keys, and a target is a signed release file.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -150,6 +152,7 @@ impl LocalRepository {
         let random = SystemRandom::new();
         let signed = SignedRole::new(root, &holder, &signers, &random);
         let signed = signed.await.map_err(|error| format_chain(&error))?;
+        // `true` selects consistent snapshots, so the file is named `N.root.json`.
         let written = signed.write(self.metadata_dir(), true).await;
         written.map_err(|error| format_chain(&error))
     }
@@ -266,7 +269,7 @@ impl LocalRepository {
             .await
     }
 
-    /// Marks `version` as superseded, so that clusters roll `by` instead.
+    /// Marks `version` as superseded, so that clusters install `by` instead.
     pub async fn supersede(
         &self,
         version: &Version,

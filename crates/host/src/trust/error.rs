@@ -1,4 +1,5 @@
-//! Errors from verifying a release repository or a release, with their stable codes.
+//! Errors from verifying a signed release repository or a release, with their stable codes. Scripts
+//! match on the codes, so some differ from the names of their variants.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::releases::builders::AttestationError;

@@ -49,7 +49,7 @@ const METADATA: &str = "metadata";
 
 /// Serializes writes of the root file. The periodic repository poll and a staging action can both
 /// try to write the first root. Without this lock, one can remove the other's temporary file and
-/// fail a roll that starts right after `release trust`.
+/// fail an update that starts right after `release trust`.
 static ROOT_WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// This host's trust store: its pinned root, its accepted metadata and its configured requirements.
@@ -79,8 +79,8 @@ impl Keyring {
         }
     }
 
-    /// Returns this host's trusted root. If it has none yet, pins and returns the root of
-    /// `repository`.
+    /// Returns this host's trusted root, the TUF file that lists the trusted keys. If it has none
+    /// yet, pins and returns the root of `repository`. Returns `None` if there is neither.
     pub async fn root(&self, repository: Option<&Repository>) -> Result<Option<Vec<u8>>, Error> {
         let (path, offered) = (self.directory.join(ROOT), repository.cloned());
         let expected = self.directory.join(EXPECTED);
@@ -113,8 +113,11 @@ impl Keyring {
         )
     }
 
-    /// Verifies that this host may run `binary` and returns its signed entry, or `None` if the host
-    /// requires no signature.
+    /// Verifies that this host may run `binary` and returns its signed entry.
+    ///
+    /// Returns `None` without checking a signature in two cases: the host has no pinned root and
+    /// `repository` is `None`, or its configuration allows unsigned releases. Otherwise, a missing
+    /// `repository` is an error.
     ///
     /// `running` is the version that the binary would replace. `wall_ms` is the log's wall time,
     /// which determines whether the metadata has expired.
@@ -168,16 +171,19 @@ impl Keyring {
         wall_ms: u64,
     ) -> Result<VerifiedRepository, Error> {
         let offered = repository.root.as_bytes();
+        // Passing `None` reads the pinned root without pinning the offered one.
         let own = self.root(None).await?.filter(|own| own != offered);
         let mut trusted_root = offered;
         if let Some(own) = &own {
-            // Check that a new host could start from the offered root.
+            // Check that a new host, which has no accepted metadata, could start from the offered
+            // root.
             let empty = self.scratch_datastore(false).await?;
             let files = files.clone();
             let none = AttestationPolicy::default();
             verify::read(offered, repository, files, empty.path(), &none, wall_ms).await?;
             trusted_root = own;
         }
+        // Start from a copy of the accepted metadata, so that older versions are rejected.
         let datastore = self.scratch_datastore(true).await?;
         let (datastore, policy) = (datastore.path(), self.attestation_policy()?);
         let mut read =
@@ -205,8 +211,8 @@ impl Keyring {
     /// Returns the builders whose certificates this host requires, or `None` if none are
     /// configured.
     pub fn builders(&self) -> Result<Option<Builders>, Error> {
+        // The keys form a set, so the same key in two files counts as one builder.
         let keys = public_keys(&self.builders).map_err(Error::Builders)?;
-        // The same key in two files counts as one builder.
         let Some(all) = NonZeroUsize::new(keys.len()) else {
             return Ok(None);
         };
@@ -239,8 +245,8 @@ impl Keyring {
         stored.await.map_err(Error::Io)
     }
 
-    /// Creates a temporary metadata directory: a copy of this host's accepted metadata if `copied`,
-    /// and empty otherwise.
+    /// Creates a temporary metadata directory. It holds a copy of this host's accepted metadata if
+    /// `copied` is set, and is empty otherwise.
     ///
     /// A read-only query must not advance the stored metadata. The host would then reject the older
     /// metadata in the log, which it may be using to stage a release.

@@ -1,5 +1,5 @@
-//! The transport through which `tough` reads a release repository's TUF metadata, either from the
-//! repository itself or from the copy in the Raft log.
+//! The transport through which the `tough` crate reads a release repository's signed metadata (The
+//! Update Framework, TUF), either from the repository itself or from the copy in the Raft log.
 
 use std::collections::BTreeMap;
 use std::error::Error as StdError;

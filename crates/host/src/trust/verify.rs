@@ -1,8 +1,10 @@
-//! Verifies a release repository and lists the releases for this cluster's product.
+//! Verifies a release repository, lists the releases for this cluster's product, and checks whether
+//! a release may be installed.
 //!
-//! The `tough` crate runs the TUF 1.0 client workflow. It follows the chain of roots from the
-//! trusted one, and then checks the signatures and versions of the timestamp, snapshot and targets
-//! metadata. Expiry is checked here instead, against the Raft log's wall time.
+//! The `tough` crate runs the client workflow of The Update Framework (TUF) 1.0. It follows the
+//! chain of roots from the trusted one, and then checks the signatures and versions of the
+//! timestamp, snapshot and targets metadata. Expiry is checked here instead, against the Raft log's
+//! wall time.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -250,11 +252,12 @@ fn earliest_expiry(loaded: &tough::Repository) -> (u64, RoleType, String) {
     (ms, first.0, first.1.to_string())
 }
 
-/// Selects the releases that the cluster may roll automatically. `releases` is sorted newest first.
+/// Selects the releases that the cluster may install automatically. `releases` is sorted newest
+/// first.
 ///
 /// Pre-releases are excluded, because they must be requested by name. An older release, even a
 /// superseded one, is included only as a step for clusters that are too old for the newer ones. A
-/// release that is limited to a cohort does not hide older releases.
+/// release that is limited to a cohort (a named group of clusters) does not hide older releases.
 fn automatic_offers(releases: &[SignedRelease]) -> Vec<Release> {
     let (mut offers, mut newer): (_, Option<&Manifest>) = (Vec::new(), None);
     for listed in releases {

@@ -1,4 +1,8 @@
-//! Counts and hashes the data of an Aegis server through its HTTP API.
+//! Counts and hashes the data of an Aegis server through its HTTP API, and checks whether peers can
+//! replicate to it.
+//!
+//! The data is grouped into models: `sql`, `keys`, `documents`, `graph`, `timeseries` and `vault`.
+//! An inventory holds the record counts of each model.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,10 +28,12 @@ const TABLES: &str = "/api/v1/tables";
 pub const LIMITS: &str = "Aegis does not store streams or transit keys, so every restart loses them. Not \
                           checked: SQL databases other than the default one, and unregistered time series";
 
-/// Returns a value for `X-Forwarded-For`.
+/// Returns the next value for `X-Forwarded-For`.
 ///
-/// Aegis allows 100 SQL requests a minute per value, and live replication sends none. Our requests
-/// rotate through a documentation range, so they neither use up that allowance nor wait for their own.
+/// Aegis allows 100 SQL requests a minute for each value of this header, and replication between
+/// peers does not set it. The daemon's requests rotate through an address range that is reserved
+/// for documentation. They therefore do not use up the peers' allowance, and rarely reach the limit
+/// themselves.
 pub fn forwarded_for() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(0);
     format!("198.51.100.{}", NEXT.fetch_add(1, Ordering::Relaxed))
@@ -47,6 +53,7 @@ pub fn model_files(model: &str) -> &'static [&'static str] {
 }
 
 impl Aegis {
+    /// Counts every model. A model that cannot be counted carries the reason.
     pub async fn inventory(&self) -> Inventory {
         let (sql, keys, documents, vault) = tokio::join!(
             self.tables(&self.settings.address),
@@ -134,6 +141,7 @@ impl Aegis {
         Ok(sum.digest())
     }
 
+    /// Reads one number from `field` of the response, and returns it as the count of `item`.
     async fn total(&self, path: &str, field: &str, item: &str) -> Result<Items, String> {
         let count = self.get(&self.settings.address, path).await?[field].as_u64();
         let count = count.ok_or_else(|| format!("the response has no {field}"))?;
@@ -189,6 +197,7 @@ impl Aegis {
         json_summary::of_response(response.map_err(|error| error.to_string())?).await
     }
 
+    /// Sends the request without reading the response body. After a 401, logs in and retries once.
     async fn open(&self, path: &str, body: Option<&Value>) -> Result<Response, Error> {
         let address = &self.settings.address;
         let url = self.url(address, path);

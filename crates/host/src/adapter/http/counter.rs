@@ -1,4 +1,6 @@
-//! The configured inventory of the `http` adapter.
+//! The `database.http.inventory` settings, which tell the `http` adapter how to count the records
+//! of each model (a kind of data, such as tables or keys). The counts are compared across a restart
+//! to detect data loss.
 
 use std::fmt;
 
@@ -32,6 +34,7 @@ impl Counter {
         }
     }
 
+    /// Validates the model's name, the file paths and the URL.
     pub(super) fn check(&self, model: &str) -> Result<(), Error> {
         let is_inside =
             |path: &String| !path.split('/').any(|part| matches!(part, "" | "." | ".."));
@@ -48,6 +51,7 @@ impl Counter {
         })
     }
 
+    /// Extracts the count from a response. Returns `None` if `pointer` does not lead to a count.
     pub(super) fn read(&self, model: &str, response: &Value) -> Option<Count> {
         let single = |count| [(model.to_owned(), count)].into();
         Some(Count::Exact(match response.pointer(&self.pointer)? {

@@ -54,7 +54,9 @@ pub struct Settings {
     /// Creates a backup. Must respond only when the backup is complete, with its name, if any, in
     /// `id` or `backup.id`.
     pub backup: Option<Endpoint>,
+    /// The arguments for the test run of a new binary.
     pub probe_arguments: Vec<String>,
+    /// How to count the records of each data model, by model name.
     pub inventory: BTreeMap<String, Counter>,
     pub timeout: Duration,
 }

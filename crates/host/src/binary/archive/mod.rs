@@ -1,7 +1,11 @@
 //! Finds and extracts a single binary from a release archive (tar, tar.gz, tar.zst or zip).
 //!
-//! The binary is matched by its digest, whatever its name. No path from the archive is ever used to
-//! create a file, so a malicious entry name has no effect. `extract` unpacks whole archives.
+//! The binary is matched by its digest, whatever its name. If the digest is not known,
+//! `select_binary` chooses one by architecture and name. No path from the archive is used to create
+//! a file here, so a malicious entry name has no effect.
+//!
+//! The `extract` module unpacks whole archives. It shares this file's format detection, size limit
+//! and error classification.
 
 pub mod extract;
 pub mod release_dirs;
@@ -191,7 +195,7 @@ pub enum SelectionError {
 }
 
 /// Returns the path and digest of the archive's only binary for this architecture. If there are
-/// several, exactly one must be named `called`.
+/// several, exactly one must be named `called`, the file name of the installed binary.
 pub fn select_binary(archive: &File, called: &Path) -> Result<(PathBuf, Digest), SelectionError> {
     let mut programs: Vec<(PathBuf, Digest)> = Vec::new();
     let read = for_each_binary(archive, |name, program| {

@@ -96,6 +96,7 @@ fn selects_only_binary_or_the_one_with_installed_name() {
 #[test]
 fn ignores_binaries_for_other_architectures() {
     let mut other = fake_binary("server");
+    // Byte 18 is the start of the ELF header's architecture field, `e_machine`.
     other[18] ^= 0xff;
     let own = fake_binary("server");
     let archive = zipped(&[("arm/server", &other), ("here/server", &own)]);

@@ -1,8 +1,9 @@
 //! Downloads one artifact (a binary or an archive) into a directory.
 //!
 //! The bytes are hashed while they are written to `.DIGEST.part`. The file is renamed to `DIGEST`
-//! only after it is complete, verified and synced. `stage` checks whether it is a usable
-//! executable.
+//! only after it is complete, verified and synced. If the download is an archive that contains the
+//! expected file, that file is extracted instead. The `stage` module later checks whether it is a
+//! usable executable.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};

@@ -51,7 +51,7 @@ pub struct FetchConfig {
     /// If `false`, this host does not serve releases to other members. It still fetches releases
     /// from them.
     pub shares: Option<bool>,
-    /// How often the leader polls the release repository. Defaults to 5 minutes.
+    /// How often the leader polls the release repository for new releases. Defaults to 5 minutes.
     pub look_every: Option<Millis>,
 }
 
@@ -145,6 +145,7 @@ impl Proxies {
 /// Omits the proxy URL, which may contain a password.
 impl fmt::Debug for FetchConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // `Reach` is another name for `FetchConfig`.
         f.debug_struct("Reach")
             .field("ca_file", &self.ca_file)
             .field("headers_file", &self.headers_file)

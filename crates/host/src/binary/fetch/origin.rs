@@ -124,6 +124,7 @@ impl Client {
             let length = response.headers().get(CONTENT_LENGTH);
             length.and_then(|value| value.to_str().ok()?.parse().ok())
         };
+        // An offset of 0 requests the whole file.
         let head_result = match origin.request(Method::HEAD, 0).await {
             Err(Error::OriginRefused { .. }) => None,
             head_result => size(&head_result?),
@@ -189,7 +190,8 @@ impl Origin<'_> {
         upload_node(&self.url)
     }
 
-    /// Sends a request and follows redirects until it gets a successful response.
+    /// Requests the content from byte offset `from`, and follows redirects until it gets a
+    /// successful response.
     async fn request(&self, method: Method, from: u64) -> Result<Response, Error> {
         let mut url = self.url.clone();
         for _ in 0..=REDIRECTS_MAX {

@@ -130,6 +130,7 @@ pub async fn fetch(
             name: &name,
             digest: *expected,
         };
+        // A member gets half of the remaining time. The origin, the last source, gets all of it.
         match download_from(&member, directory, expected, &share_of_limits(2)).await {
             Err(error) if !is_local_error(&error) => {
                 tracing::warn!(member = %name, %error, "failed to fetch the release from a member; trying another source");
@@ -328,9 +329,9 @@ impl ArtifactSource for MemberSource<'_> {
     }
 }
 
-/// Returns the parent of `own` in the distribution tree, or `None` if it must download from the
-/// origin. Each node has at most two children, so no host sends the file more than twice, whatever
-/// the cluster's size.
+/// Returns the parent of node `own` in the distribution tree, or `None` if it must download from the
+/// origin. Each node has at most two children, so a host normally sends the file at most twice,
+/// whatever the cluster's size.
 pub fn sender<'a>(nodes: &[&'a NodeName], own: &NodeName) -> Option<&'a NodeName> {
     let position = nodes.iter().position(|name| *name == own)?;
     let parent = position.checked_sub(1)? / 2;

@@ -37,7 +37,7 @@ impl Upload {
 
     /// Stores the upload in `directory` under its digest, if that digest is `expected`.
     pub async fn store(self, directory: &Path, expected: &Digest) -> Result<PathBuf, Error> {
-        // Installing the binary later needs space for a second copy.
+        // Installing the binary later needs the bytes and the inode for a second copy.
         let needed = self.size.saturating_mul(2);
         let stored = match require_space(directory, needed, 2) {
             Ok(()) => download_from(&self, directory, expected, &Limits::default()).await,

@@ -122,8 +122,9 @@ pub async fn apply_binary(prepared: &Prepared) -> Result<Applied, Error> {
     apply_before(prepared, None).await
 }
 
-/// Like `apply_binary`, but fails if the boot-time clock has passed `not_after_ms`, the end of the
-/// restart permit.
+/// Like `apply_binary`, but fails if the boot-time clock has passed `not_after_ms`. That is the
+/// expiry of the restart permit, the leader's time-limited permission to restart this node. `None`
+/// sets no deadline.
 pub async fn apply_before(
     prepared: &Prepared,
     not_after_ms: Option<u64>,

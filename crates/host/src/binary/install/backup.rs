@@ -1,5 +1,5 @@
-//! Saves the running binary under its SHA-256 digest, so that a rollback does not depend on the
-//! origin or need space for a download.
+//! Saves the running binary under its SHA-256 digest, so that a rollback needs neither the server
+//! that it came from nor disk space for a download.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
@@ -63,8 +63,8 @@ pub async fn has_durable_backup(
     files::run_blocking(move || has_backup(&path, &digest, &digests)).await
 }
 
-/// Uses the digest cache to avoid hashing the file again, because the node may be drained while
-/// this runs.
+/// Whether `path` is an intact copy. If so, also syncs its directory. Uses the digest cache to
+/// avoid hashing the file again, because the node may be out of rotation while this runs.
 fn has_backup(path: &Path, digest: &Digest, digests: &DigestCache) -> Result<bool, Error> {
     let is_intact = path.exists() && digests.of_path(path).is_ok_and(|found| found == *digest);
     if is_intact {

@@ -17,7 +17,7 @@ pub fn copy_contents(from: &File, to: &File) -> io::Result<()> {
     copy_cancellable(from, to, &AtomicBool::new(true))
 }
 
-/// Like `copy_contents`, but fails as soon as `is_wanted` becomes false.
+/// Like `copy_contents`, but fails as soon as `keep_going` becomes false.
 pub fn copy_cancellable(from: &File, to: &File, is_wanted: &AtomicBool) -> io::Result<()> {
     // A reflink is instant and uses no space. Most file systems do not support it, so ignore a
     // failure.
@@ -58,7 +58,7 @@ fn copy_stream(
     }
 }
 
-/// Returns the start and end of the next data region of a sparse file, at or after `at`.
+/// Returns the start and end of the next data region of a sparse file, at or after `offset`.
 fn next_data(file: &File, at: u64, length: u64) -> io::Result<Option<(u64, u64)>> {
     if at >= length {
         return Ok(None);

@@ -1,10 +1,12 @@
-//! The files through which the daemon and the listener coordinate. Either can restart at any time.
+//! The files through which the daemon coordinates with the write listener. The listener is a
+//! separate process that stores the peers' replicated writes while the database is down, and
+//! replays them later. Either process can restart at any time.
 //!
 //! | File | Written by | Meaning |
 //! |---|---|---|
 //! | `lock` | listener | Locked while a listener runs |
-//! | `active` | listener | The redirect is in place. Without the lock, the listener was killed |
-//! | `lease` | daemon | Touched every second |
+//! | `active` | listener | Peers are redirected to it. If `lock` is free, it was killed |
+//! | `lease` | daemon | Touched every second. If it expires, the replay may start |
 //! | `release` | daemon | The replay may start |
 //! | `report.json`, `error` | listener | The outcome |
 
@@ -19,7 +21,7 @@ use crate::files::at;
 use crate::protection::describe;
 use crate::{files, json_file};
 
-/// Longer than a daemon needs to restart.
+/// How long the lease lasts without renewal. It is longer than a daemon needs to restart.
 const LEASE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone)]
@@ -27,11 +29,13 @@ pub struct Control {
     directory: PathBuf,
 }
 
+/// What happened to the replicated writes during one restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
     pub replayed: u64,
     pub rejected: u64,
+    /// Writes that were sent without a response, and may or may not have been applied.
     pub in_doubt: u64,
     /// Requests that were refused because the store was full. Peers send each write up to three times.
     pub dropped: u64,
@@ -40,7 +44,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// Statements can hold stored values, so the notes name their directory and never quote them.
+    /// Returns notes for the operator. Statements can contain stored values, so the notes never
+    /// quote them, and name the `skipped` directory instead.
     pub fn notes(&self, skipped: &Path) -> Vec<String> {
         let Self {
             replayed,
@@ -72,16 +77,18 @@ impl Control {
         self.directory.join("queue")
     }
 
+    /// Returns the directory that keeps rejected and in-doubt statements for an operator.
     pub fn skipped_directory(&self) -> PathBuf {
         self.directory.join("skipped")
     }
 
-    /// Withdraws the release, so that writes are stored.
+    /// Removes the `release` file, so that the listener stores writes and does not replay them.
     pub fn hold(&self) -> Result<(), String> {
         self.renew_lease()?;
         self.remove("release")
     }
 
+    /// Allows the listener to start the replay.
     pub fn release(&self) -> Result<(), String> {
         self.touch("release")
     }
@@ -90,6 +97,7 @@ impl Control {
         self.touch("lease")
     }
 
+    /// Whether the replay may start, because the daemon has allowed it or its lease has expired.
     pub fn is_released(&self) -> bool {
         let renewed = fs::metadata(self.directory.join("lease")).and_then(|lease| lease.modified());
         let is_expired = renewed.map_or(true, |at| at.elapsed().is_ok_and(|age| age > LEASE));
@@ -113,6 +121,7 @@ impl Control {
         lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
     }
 
+    /// Whether a listener is running and receives the peers' writes.
     pub fn is_holding(&self) -> bool {
         self.is_active() && self.is_running()
     }
@@ -125,11 +134,13 @@ impl Control {
         !self.is_running() && !self.is_active() && self.pending() == 0
     }
 
+    /// Returns the number of stored statements that have not been replayed.
     pub fn pending(&self) -> usize {
         fs::read_dir(self.queue_directory()).map_or(0, Iterator::count)
     }
 
-    /// Returns `None` if another listener runs. Retries, because `is_running` locks for a moment.
+    /// Takes the listener's lock, or returns `None` if another listener holds it. Retries, because
+    /// `is_running` also takes the lock briefly.
     pub async fn lock(&self) -> Result<Option<File>, String> {
         self.touch("lock")?;
         let path = self.directory.join("lock");

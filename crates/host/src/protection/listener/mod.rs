@@ -1,4 +1,5 @@
-//! Stores the writes that peers replicate while the database is down, and replays them in order.
+//! The write listener: a process that stores the writes that peers replicate while the database is
+//! down, and replays them in order.
 //!
 //! An nftables rule sends the peers' connections to this process. It stores replicated writes and
 //! forwards every other request, so a health check sees the real state of the database.
@@ -8,8 +9,8 @@
 //! ```
 //!
 //! Writes are still stored during the replay, so a new write cannot overtake an older one. The
-//! daemon releases the listener after it has checked the data. If the daemon stays away, its lease
-//! expires and the listener releases itself.
+//! daemon releases the listener (allows the replay) after it has checked the data. If the daemon
+//! stops renewing its lease, the listener starts the replay without it.
 
 mod control;
 mod queue;
@@ -46,7 +47,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Aegis accepts bodies of up to 10 MB.
 const BODY_MAX: usize = 10 << 20;
 const STORE_BYTES_MAX: u64 = 256 << 20;
-/// For connections that were redirected just before the rule was removed.
+/// How long to keep accepting connections that were redirected just before the rule was removed.
 const LINGER: Duration = Duration::from_millis(200);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -64,7 +65,7 @@ struct Shared {
     queue: Mutex<Option<Queue>>,
 }
 
-/// Runs until every stored write is delivered. An error is also left for the daemon to read.
+/// Runs until every stored write is delivered. An error is also written to a file for the daemon.
 pub async fn run(settings: Settings, directory: &Path) -> Result<(), String> {
     let control = Control::new(directory);
     let Some(_lock) = control.lock().await? else {
@@ -108,6 +109,8 @@ async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
     Ok(())
 }
 
+/// Waits until the listener is released and the database is healthy, and then delivers the stored
+/// writes. Returns once the queue is empty.
 async fn replay(shared: &Shared, control: &Control) -> Result<(), String> {
     let mut is_healthy = false;
     loop {
@@ -123,8 +126,9 @@ async fn replay(shared: &Shared, control: &Control) -> Result<(), String> {
         let mut guard = shared.queue.lock().await;
         let next = block_in_place(|| guard.as_mut().map_or(Ok(None), Queue::begin))?;
         let Some(statement) = next else {
-            // The daemon may withdraw the release at this moment. It checks the same two files in
-            // the opposite order, so at least one side notices the other.
+            // The daemon may be withdrawing the release right now. This side clears `active` and
+            // then reads `release`, while the daemon removes `release` and then reads `active`. At
+            // least one of them therefore sees the other's change.
             control.set_active(false)?;
             if control.is_released() {
                 *guard = None;

@@ -1,7 +1,9 @@
-//! A durable, bounded queue with one file per statement. Blocking.
+//! The durable, bounded queue of SQL statements that peers replicated while the database was down.
+//! It has one file per statement. All methods block.
 //!
-//! Statements have no id, so the database cannot detect a duplicate. A file is therefore renamed
-//! before it is sent. One that still has the new name after a crash is reported and never resent.
+//! Statements have no ID, so the database cannot detect a duplicate. A file is therefore renamed to
+//! `.sending` before it is sent. If it still has that name after a crash, it is reported as in
+//! doubt and never resent.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -14,11 +16,13 @@ use crate::files;
 use crate::files::at;
 use crate::protection::describe;
 
+/// The file extension of a statement that is waiting to be sent.
 const STORED: &str = "json";
 const SENDING: &str = "sending";
 /// A small file still takes a block.
 const BLOCK_BYTES: u64 = 4096;
-/// Older rejected statements are deleted, so that they cannot fill the disk.
+/// How many rejected or in-doubt statements are kept. Older ones are deleted, so that they cannot
+/// fill the disk.
 const SKIPPED_KEPT: usize = 1000;
 
 pub struct Queue {
@@ -61,7 +65,7 @@ impl Queue {
                     queue.append(sequence, length);
                 }
                 (Some(sequence), Some(SENDING)) => queue.skip(sequence, Delivery::InDoubt)?,
-                // A partial write, which the peer never saw acknowledged.
+                // An incomplete file. The peer never received an acknowledgement for it.
                 _ => files::remove_durably(&path).map_err(describe)?,
             }
         }
@@ -84,7 +88,8 @@ impl Queue {
         false
     }
 
-    /// Marks the oldest statement as being sent and returns it. `finish` must follow.
+    /// Marks the oldest statement as being sent and returns it, or returns `None` if the queue is
+    /// empty. Call `finish_delivery` with the outcome.
     pub fn begin(&mut self) -> Result<Option<Vec<u8>>, String> {
         let Some(&(sequence, _)) = self.entries.front() else {
             return self.control.save_report(&self.report).map(|()| None);
@@ -125,7 +130,8 @@ impl Queue {
         self.next = sequence + 1;
     }
 
-    /// Counts the statement first, so that a crash cannot hide it.
+    /// Moves a rejected or in-doubt statement to the `skipped` directory. The report is saved
+    /// first, so that a crash cannot leave the statement uncounted.
     fn skip(&mut self, sequence: u64, delivery: Delivery) -> Result<(), String> {
         let (count, label) = match delivery {
             Delivery::Rejected => (&mut self.report.rejected, "rejected"),

@@ -1,4 +1,5 @@
-//! The nftables rule that sends the peers' connections to the listener.
+//! The nftables rule that redirects the peers' connections to the write listener, which stores
+//! their replicated writes while the database is down.
 //!
 //! The table has the `owner` flag and belongs to an `nft` child process that reads commands from a
 //! pipe. If the listener is killed, the pipe closes, `nft` exits and the kernel deletes the table.
@@ -25,7 +26,8 @@ pub struct Redirect {
     commands: ChildStdin,
 }
 
-/// Asks the kernel whether it would accept the rule, without installing it.
+/// Asks the kernel whether it would accept the rule, without installing it. Ports 1 and 2 are
+/// placeholders.
 pub async fn probe() -> Result<(), String> {
     let settings = Settings {
         database: (Ipv4Addr::LOCALHOST, 1).into(),
@@ -41,6 +43,8 @@ pub async fn probe() -> Result<(), String> {
 }
 
 impl Redirect {
+    /// Redirects the peers' connections to the listener's `port`, and waits until the rule is
+    /// active.
     pub async fn install(settings: &Settings, port: u16) -> Result<Self, String> {
         let table = format!("aegis_updates_{}_{port}", settings.database.port());
         let mut command = tool("nft");
@@ -90,8 +94,10 @@ impl Redirect {
     }
 }
 
-/// Only new connections match. Connection tracking may start with this table, and would then
-/// treat an established connection as new and break it by redirecting its remaining packets.
+/// Returns the `nft` commands that create the table and its rules.
+///
+/// The rules match only SYN packets. Connection tracking may start with this table, and would then
+/// treat an established connection as new. Redirecting its remaining packets would break it.
 fn ruleset(table: &str, settings: &Settings, port: u16) -> String {
     let mut commands = vec![format!("add table inet {table} {{ flags owner; }}")];
     let Settings {

@@ -1,4 +1,6 @@
-//! The listener's own connections to the database.
+//! The write listener's connections to the local database. The listener stores the peers'
+//! replicated writes while the database is down. It uses these connections to replay them, to
+//! forward other requests and to check the database's health.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,24 +21,29 @@ use crate::adapter::aegis::inventory::forwarded_for;
 pub const QUERY_PATH: &str = "/api/v1/query";
 /// Tells Aegis not to replicate the statement again.
 pub const REPLICATED_HEADER: &str = "x-aegis-replicated";
-/// Exempts a connection from the redirect. On a shared machine our address is also a peer's.
+/// The socket mark (`SO_MARK`) that exempts a connection from the redirect rule. If several nodes
+/// share a machine, the listener has a peer's source address and would otherwise be redirected to
+/// itself.
 pub const BYPASS_MARK: u32 = 0xae61;
 
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Aegis rewrites the whole database file for each statement.
+/// The timeout for one statement. It is long because Aegis rewrites the whole database file each
+/// time.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
 const RESPONSE_MAX: usize = 1 << 20;
 
+/// The address of the database.
 pub struct Upstream(pub SocketAddr);
 
+/// The outcome of sending one statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
     Applied,
-    /// The database executed the statement and it failed.
+    /// The database responded with an error, so the statement is not sent again.
     Rejected,
-    /// It is safe to send again.
+    /// The database did not execute the statement, so it is safe to send again.
     NotApplied,
-    /// It was sent, and no response arrived.
+    /// The statement was sent but no response arrived, so it may have been applied.
     InDoubt,
 }
 
@@ -82,7 +89,8 @@ impl Upstream {
         }
     }
 
-    /// On failure, says whether the database may have received the request.
+    /// Sends a request on a new connection. The error is `InDoubt` if the database may have
+    /// received it, and `NotApplied` otherwise.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, Delivery> {
         let stream = self.connect().await.map_err(|_| Delivery::NotApplied)?;
         let handshake = http1::handshake(TokioIo::new(stream)).await;

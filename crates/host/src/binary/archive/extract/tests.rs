@@ -30,8 +30,8 @@ fn archive(entries: &[Entry]) -> File {
     tar.into_inner().unwrap()
 }
 
-/// Extracts `entries` and returns the error code, if any. Asserts that nothing was written next to
-/// the target directory.
+/// Extracts `entries` and returns the error code, if any. Asserts that nothing was written outside
+/// the target directory, in its parent.
 fn try_extract(entries: &[Entry]) -> Result<(), &'static str> {
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("part");

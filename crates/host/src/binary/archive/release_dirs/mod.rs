@@ -27,7 +27,7 @@ const PART: &str = "part";
 const DEPTH_MAX: usize = 3;
 
 /// Unpacks `archive` into the store, unless the release is already there, and returns the path of
-/// its binary. Blocking.
+/// its binary. `program` is the binary's digest. Blocking.
 pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<PathBuf, Error> {
     let Some(store) = install.releases_dir() else {
         return Err(Error::NotPlain {
@@ -114,9 +114,9 @@ pub fn release_root(program: &Digest, install: &Install) -> Result<PathBuf, Erro
         .map_err(io("follow", &release_dir))
 }
 
-/// Removes stored releases other than the installed one, the `needed` ones and the newest of the
-/// rest, and returns how many it removed. For a directory outside the store, only the link to it is
-/// removed. Blocking.
+/// Removes stored releases other than the installed one, the `needed` ones and the newest
+/// `keep_count` of the rest. Returns how many it removed. For a directory outside the store, only
+/// the link to it is removed. Blocking.
 pub fn prune(
     install: &Install,
     needed: &BTreeSet<Digest>,
