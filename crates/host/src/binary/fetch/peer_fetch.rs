@@ -329,8 +329,8 @@ impl ArtifactSource for MemberSource<'_> {
     }
 }
 
-/// Returns the parent of node `own` in the distribution tree, or `None` if it must download from the
-/// origin. Each node has at most two children, so a host normally sends the file at most twice,
+/// Returns the parent of node `own` in the distribution tree, or `None` if it must download from
+/// the origin. Each node has at most two children, so a host normally sends the file at most twice,
 /// whatever the cluster's size.
 pub fn sender<'a>(nodes: &[&'a NodeName], own: &NodeName) -> Option<&'a NodeName> {
     let position = nodes.iter().position(|name| *name == own)?;
