@@ -1,5 +1,8 @@
-//! Runs the CLI binary against a real member. Covers token selection, exit codes, closed output
-//! pipes and the journal commands.
+//! Runs the CLI binary against a real member (`Rig`). Covers token selection, exit codes, closed
+//! output pipes, detaching from `watch`, the journal and cache commands, and rejected rolls.
+//!
+//! The exit codes that appear here are 2 (invalid usage), 3 (rejected), 4 (missing token or role),
+//! 5 (no daemon reachable) and 6 (the plan is still running).
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Stdio};
@@ -59,6 +62,7 @@ impl Operator {
         }
     }
 
+    /// Writes a file in the home directory and returns its path.
     fn file(&self, name: &str, text: &str) -> String {
         let path = self.home.path().join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -1,7 +1,12 @@
 //! Rejection cases for client requests, and the request builder that the API tests share.
 //!
-//! Each case is named for the `Refusal` that it triggers, and returns a prepared cluster and a
-//! request. `main.rs` sends the request over HTTP, by default with the administrator's token.
+//! Each case returns a prepared cluster and a request. The table in `main.rs` pairs it with the
+//! `Refusal` that it triggers, and sends the request over HTTP, by default with the administrator's
+//! token. Cases from other files are re-exported here for that table.
+//!
+//! `Rig::pending`, `running`, `granted` and `permitted` start a three-node cluster with plan `p-1`
+//! at that stage. In the last two, `node-2` holds a slot: one unit of the budget of nodes that may
+//! be down at once.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::token::Permission;
@@ -46,7 +51,8 @@ pub use crate::state_snapshots::{
 
 const PREFIX: &str = "/api/v1/updates";
 
-/// An HTTP API request, authenticated with the token of `role`.
+/// An HTTP API request, authenticated with the token of `role`. If `role` is `None`, no token is
+/// added.
 #[derive(Debug, Clone)]
 pub struct ApiRequest {
     pub method: &'static str,
@@ -143,6 +149,7 @@ fn promote() -> ApiRequest {
     ApiRequest::post("/cluster/members/node-2/promote", json!({}))
 }
 
+/// A prepared cluster, and a request that it must reject.
 pub type Case = (Rig, ApiRequest);
 
 pub async fn unknown_plan() -> Case {
@@ -189,6 +196,7 @@ pub async fn downgrade() -> Case {
     (rig, plan_request(json!({})))
 }
 
+/// The release requires 1.0.0 or newer, but one node runs 0.9.0.
 pub async fn too_far() -> Case {
     let rig = Rig::with_nodes(3).await;
     let mut plan_spec = spec(None, Strategy::default());
@@ -267,6 +275,7 @@ pub async fn no_second_node() -> Case {
     (Rig::with_nodes(1).await, plan_request(json!({})))
 }
 
+/// The third node joins as observe-only (`watched`), so a plan may not update it.
 pub async fn not_armed() -> Case {
     let rig = Rig::with_nodes(2).await;
     let secret = Digest::of(b"adopted");
@@ -279,6 +288,7 @@ pub async fn not_armed() -> Case {
     (rig, plan_request(json!({})))
 }
 
+/// The binary installed on the second node was changed outside a plan.
 pub async fn drift() -> Case {
     let rig = Rig::with_nodes(3).await;
     let drifted = Database {
@@ -290,6 +300,7 @@ pub async fn drift() -> Case {
     (rig, plan_request(json!({})))
 }
 
+/// Another plan is already active.
 pub async fn plan_live() -> Case {
     let rig = Rig::running().await;
     rig.create_plan(spec(None, Strategy::default())).await;
@@ -334,6 +345,7 @@ pub async fn too_many_pending() -> Case {
     (rig, plan_request(json!({})))
 }
 
+/// After a quorum loss, `resume` must state whether to continue or to roll back.
 pub async fn direction_needed() -> Case {
     let rig = Rig::with_nodes(3).await;
     let strategy = Strategy {
@@ -351,12 +363,15 @@ pub async fn direction_needed() -> Case {
     (rig, plan_action("resume"))
 }
 
+/// The node's host is reachable, so an operator may not release its slot.
 pub async fn host_heard() -> Case {
     let rig = Rig::granted().await;
     rig.send_health_samples();
     (rig, release_slot())
 }
 
+/// Triggers `PermitOpen`: the host holds a permit (a lease to drain or restart its database) and
+/// has not reported the result.
 pub async fn begin_open() -> Case {
     (Rig::permitted().await, release_slot())
 }
@@ -437,6 +452,7 @@ pub async fn would_lose_quorum() -> Case {
     )
 }
 
+/// The cluster has two nodes and a limit of one voter.
 pub async fn voters_full() -> Case {
     (Rig::with_voters_max(2, 1).await, promote())
 }

@@ -1,5 +1,5 @@
-//! Tests the cluster version: joining with a build that does not support it, and finalizing at the
-//! current version.
+//! Tests the cluster version, which every member's build must support. Covers joining with a build
+//! that does not support it, and finalizing (raising the version) when it is already current.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::version::{Cluster, Supported};
@@ -22,6 +22,7 @@ async fn join_with_unsupported_version_does_not_consume_token() {
     let rig = Rig::with_nodes(1).await;
     let secret = Digest::of(b"join");
     rig.must_apply(ME, join_token("join", secret)).await;
+    // The fingerprint covers the cluster state and the journal.
     let before = rig.fingerprint();
     let newer = Supported {
         oldest: Cluster(2),

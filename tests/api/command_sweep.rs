@@ -34,14 +34,18 @@ use crate::sample_commands::{
     membership_commands, operator_commands, release_commands, shared_state_commands,
 };
 
+/// The proposers to try: the leader, another member and an unknown member.
 const MEMBERS: [MemberId; 3] = [ME, MemberId(2), MemberId(9)];
+/// The plan IDs to try: the test plan and an unknown one.
 pub const PLANS: [PlanId; 2] = [PLAN, PlanId(9)];
 
+/// Returns the node names to try: the three nodes of the cluster and an unknown one.
 pub fn nodes() -> Vec<NodeName> {
     [1, 2, 3, 9].map(node_name).to_vec()
 }
 
-/// Returns the node's latest generation, the previous one and the next one.
+/// Returns the node's previous, latest and next generation. A generation is a per-node counter that
+/// increases whenever the node gets a new desired state.
 fn generations(state: &State, node: &NodeName) -> Vec<Generation> {
     let newest = state.nodes.get(node).map(|node| node.generation);
     let newest = newest.unwrap_or(Generation {
@@ -55,6 +59,7 @@ fn generations(state: &State, node: &NodeName) -> Vec<Generation> {
     vec![before, newest, newest.next()]
 }
 
+/// Returns samples of each kind of host report.
 fn reports() -> Vec<Report> {
     let answers = [
         IntentResult::Staged,
@@ -97,6 +102,8 @@ fn reports() -> Vec<Report> {
     answered.chain(others).collect()
 }
 
+/// Returns variants of the commands that a host proposes, such as reports and requests for a permit
+/// (a short lease to drain or restart its database).
 fn host_commands(state: &State) -> Vec<Command> {
     let mut commands = Vec::new();
     for node in nodes() {
@@ -142,6 +149,7 @@ fn host_commands(state: &State) -> Vec<Command> {
     commands
 }
 
+/// Returns variants of the commands that the leader proposes.
 fn leader_commands(state: &State) -> Vec<Command> {
     let mut commands = vec![
         Command::OpenTerm(OpenTerm { idle_ms: None }),
@@ -216,6 +224,8 @@ fn leader_commands(state: &State) -> Vec<Command> {
     commands
 }
 
+/// Returns variants of a grant, the leader's decision to disrupt a node: for each purpose, with
+/// missing, healthy or unhealthy evidence, and with the right or a wrong plan revision.
 fn grants(plan: PlanId, revision: u64, node: &NodeName, after: Generation) -> Vec<Command> {
     let purposes = [
         Purpose::Update,

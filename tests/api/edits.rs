@@ -1,4 +1,7 @@
 //! Rejection cases and HTTP tests for editing plans, labelling nodes and rotating tokens.
+//!
+//! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
+//! runs it.
 
 use aegis_updates_core::base::limits::LABELS_MAX;
 use aegis_updates_core::plans::spec::Spec;
@@ -27,11 +30,13 @@ pub async fn send_expecting(rig: &Rig, request: ApiRequest, status: u16) -> Valu
     response.json()
 }
 
+/// A plan's digest cannot be edited after the plan has started.
 pub async fn begun_with_other_file() -> Case {
     let other = json!({ "sha256": "cd".repeat(32) });
     (Rig::running().await, edit(other))
 }
 
+/// A plan that only restarts nodes has no release URL to edit.
 pub async fn nothing_fetched() -> Case {
     let rig = Rig::with_nodes(3).await;
     let restart = Spec {
@@ -42,6 +47,7 @@ pub async fn nothing_fetched() -> Case {
     (rig, edit(json!({ "binary_url": "https://ok.example/x" })))
 }
 
+/// No node has the requested label.
 pub async fn none_labelled() -> Case {
     (
         Rig::with_nodes(3).await,
@@ -57,12 +63,14 @@ pub async fn too_many_labels() -> Case {
     )
 }
 
+/// A revoked token cannot be rotated.
 pub async fn not_rotated() -> Case {
     let rig = Rig::with_nodes(1).await;
     send_expecting(&rig, ApiRequest::delete("/tokens/viewer-1"), 200).await;
     (rig, ApiRequest::post("/tokens/viewer-1/rotate", json!({})))
 }
 
+/// An administrator cannot rotate an approver's token, which would reveal its new secret.
 pub async fn token_of_another() -> Case {
     let rig = Rig::with_nodes(1).await;
     require_approvals(&rig).await;

@@ -21,6 +21,7 @@ async fn only_accepted_commands_cancel_expired_plans() {
     for _ in 0..PENDING_PLANS_MAX {
         rig.create_plan(spec(None, Strategy::default())).await;
     }
+    // Advance the replicated wall clock past the expiry of the pending plans.
     let later = Submission {
         wall_ms: rig.state().head.clock.wall_ms + PENDING_EXPIRY.0 + 1_000,
         ..submission(ME, Command::ClearDrift(ClearDrift { node: node_name(1) }))

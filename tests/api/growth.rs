@@ -1,7 +1,9 @@
 //! Measures how costs grow with cluster size (10 and 1,000 nodes) and with a long plan history.
+//! `cargo xtask bench` runs both measurements. A third test runs a slow roll (rolling update) for
+//! manual inspection.
 //!
-//! One real member runs the real `decide`, and the hosts are simulated. `cargo xtask bench` runs
-//! both measurements.
+//! One real member runs the real `decide`, the function with which the leader selects the next node
+//! to update. The hosts are simulated.
 
 use std::time::Duration;
 
@@ -30,6 +32,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::client_rejections::ApiRequest;
 
+/// The steps that a simulated host reports for one update.
 const STEPS: [Step; 7] = [
     Step::BackingUp,
     Step::Draining,
@@ -46,12 +49,14 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Drives rolls on a `Rig` by acting as the leader's loop and as every host.
 pub struct SimulatedRoll {
     pub rig: Rig,
+    /// The total size of the entries that `append` has written.
     log_bytes: usize,
     last_sampled: Instant,
     /// The duration of each step.
     pub step_duration: Duration,
 }
 
+/// Measures the log bytes and the CPU time per updated node, in a small and a large cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn nodes() {
@@ -95,6 +100,7 @@ async fn an_hour_with_a_thousand_nodes() {
     roll.rig.shutdown().await;
 }
 
+/// Measures the 99th percentile latency of `/summary` and the restart time after 100,000 plans.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn history() {
@@ -117,6 +123,7 @@ async fn history() {
         )
         .await;
         rig.must_apply(ME, CancelPlan { plan }.into()).await;
+        // The write fence blocks new plans until an automatic state snapshot is approved.
         while fence(&rig.state()).is_some() {
             tokio::task::yield_now().await;
         }
@@ -222,6 +229,8 @@ impl SimulatedRoll {
         self.update(&name).await;
     }
 
+    /// Acts as the node's host: requests the permits (leases) to drain and restart, and reports
+    /// each step and the result.
     async fn update(&mut self, name: &NodeName) {
         let node = self.rig.state().nodes[name].clone();
         let new = spec(None, Strategy::default()).release.unwrap().binary();

@@ -14,12 +14,14 @@ use aegis_updates_server::control::machine::encode_submission;
 use aegis_updates_testbed::in_process::fixtures::submission;
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 
+/// A prepared cluster, and an encoded entry that it must reject.
 pub type Case = (Rig, Vec<u8>);
 
 fn entry(member: MemberId, command: Command) -> Vec<u8> {
     encode_submission(&submission(member, command)).unwrap()
 }
 
+/// A leader must commit `OpenTerm` before any other command of its term.
 pub async fn term_not_open() -> Case {
     let tick = entry(ME, Command::Tick(Tick { previous_ms: 1 }));
     (Rig::unopened().await, tick)
@@ -55,6 +57,7 @@ pub async fn token_revoked() -> Case {
     (rig, encode_submission(&late).unwrap())
 }
 
+/// The grant, the leader's decision to update a node, names a revision that the plan does not have.
 pub async fn stale_decision() -> Case {
     let rig = Rig::staged().await;
     let grant = rig.grant(2, &[1, 2, 3]);
@@ -65,6 +68,7 @@ pub async fn stale_decision() -> Case {
     (rig, entry(ME, Command::Grant(grant)))
 }
 
+/// A safety check (gate) blocks the grant.
 pub async fn gate_shut() -> Case {
     let rig = Rig::staged().await;
     // The grant has no health evidence for the third node.
@@ -72,6 +76,7 @@ pub async fn gate_shut() -> Case {
     (rig, entry(ME, Command::Grant(grant)))
 }
 
+/// No membership change is in progress, so there is none to close.
 pub async fn membership_not_open() -> Case {
     let close = entry(ME, Command::CloseMembership(CloseMembership { done: true }));
     (Rig::with_nodes(1).await, close)

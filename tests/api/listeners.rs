@@ -146,7 +146,8 @@ fn dev_mode_forms_cluster_once_and_requires_loopback() {
     );
 }
 
-/// Runs the real binary with the output of `config example`, minus its TLS section.
+/// Runs the real binary with the output of `config example`, minus its TLS section. Exit code 78
+/// means that the configuration is invalid.
 #[test]
 fn plaintext_non_loopback_listener_fails_at_startup() {
     let dir = tempfile::tempdir().unwrap();

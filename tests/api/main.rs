@@ -1,13 +1,17 @@
 //! Tests the HTTP API and the CLI against a real Raft member that runs in the test process.
 //!
 //! This file tests every `Refusal`, the reason that the state machine gives for rejecting a
-//! command. Each one is triggered through the interface that it declares: the HTTP API, the member
-//! listener, or an entry that the leader appends. A rejection must leave the journal and the
-//! cluster state unchanged, except for the clock, the applied index and the idempotency keys. A
-//! `Refusal` variant without a test case does not compile.
+//! command. Each one is triggered through the interface of its declared `Audience`: the HTTP API,
+//! the member listener, or an entry that the leader appends. A `Refusal` variant without a test
+//! case does not compile.
+//!
+//! A rejection must leave the journal and the cluster state unchanged, except for the clock, the
+//! applied index and the idempotency keys. The tests compare `Rig::fingerprint` to check this. The
+//! last test covers the one exception, a broken invariant.
 //!
 //! A case is a function that prepares a cluster and returns it with the request that must be
-//! rejected. `rig` starts the member, and `fixtures` brings its cluster to a given stage.
+//! rejected. The testbed crate provides `Rig`, which starts the member and brings its cluster to a
+//! given stage.
 
 mod cli;
 mod client_rejections;
@@ -272,7 +276,8 @@ async fn broken_invariant_records_alarm_and_pauses_plan() {
     use aegis_updates_core::journal::fact::Fact;
     use aegis_updates_core::state_machine::commands::Command;
 
-    // The nodes report `Staged` without a preflight, so the grant finds no rollback target.
+    // The nodes report `Staged` without first reporting their rollback target. The grant, which is
+    // the leader's decision to update a node, requires that target.
     let rig = Rig::running().await;
     for number in 1..=3 {
         let staged = Report::Answered {

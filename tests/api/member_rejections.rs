@@ -1,8 +1,13 @@
 //! Rejection cases for requests from another member, its host agent or a joining node.
 //!
 //! The requests go to the member listener, with a member certificate or, for a join, without one. A
-//! few cases, such as forming a cluster, are submitted by the member's own daemon. Each case is
-//! named for the `Refusal` that it triggers, and `main.rs` runs it.
+//! few cases, such as forming a cluster, are submitted by the member's own daemon. The table in
+//! `main.rs` pairs each case with the `Refusal` that it triggers, and runs it.
+//!
+//! Many cases concern permits. The leader first commits a grant, its decision to update a node. The
+//! node's host then requests a drain permit and a restart permit, which are short leases for those
+//! steps. `Rig::granted` stops after the grant for the second node, and `Rig::permitted` after its
+//! drain permit.
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
@@ -116,6 +121,7 @@ async fn join(rig: &Rig, joiner: JoinCluster) -> Refusal {
     }
 }
 
+/// A prepared cluster, and a request that it must reject.
 pub type Case = (Rig, MemberRequest);
 
 pub async fn not_formed() -> Case {
@@ -186,6 +192,8 @@ pub async fn too_many_nodes() -> Case {
     (rig, MemberRequest::Join(joiner(9_999, secret(9_999))))
 }
 
+/// The permit names an old generation. A node's generation increases whenever it gets a new desired
+/// state, here through the revert.
 pub async fn stale_generation() -> Case {
     let rig = Rig::granted().await;
     let before = rig.permit(PermitKind::Drain, 1);
@@ -199,6 +207,7 @@ pub async fn stale_generation() -> Case {
     (rig, MemberRequest::Permit(before))
 }
 
+/// A report with the same sequence number is already committed.
 pub async fn stale_report() -> Case {
     let rig = Rig::with_nodes(3).await;
     let observation = rig.observation(2, healthy_database(), Report::Noticed(Notice::Changed));
@@ -207,12 +216,14 @@ pub async fn stale_report() -> Case {
     (rig, MemberRequest::Observe(observation))
 }
 
+/// The second member sends a report about the third node.
 pub async fn foreign_report() -> Case {
     let rig = Rig::with_nodes(3).await;
     let observation = rig.observation(3, healthy_database(), Report::Noticed(Notice::Changed));
     (rig, MemberRequest::Observe(observation))
 }
 
+/// The host has already reported the result of this update, so it gets no further permit.
 pub async fn permit_answered() -> Case {
     let rig = Rig::granted().await;
     let response = IntentResult::Returned {
@@ -228,6 +239,7 @@ pub async fn permit_answered() -> Case {
     (rig, MemberRequest::Permit(permit))
 }
 
+/// Triggers `PermitOutOfOrder`: the host requests a restart permit before a drain permit.
 pub async fn begin_out_of_order() -> Case {
     let rig = Rig::granted().await;
     rig.send_health_samples();
@@ -235,7 +247,8 @@ pub async fn begin_out_of_order() -> Case {
     (rig, MemberRequest::Permit(permit))
 }
 
-/// In a hard fork, one node requests its restart before the others are drained.
+/// In a hard fork, all nodes restart together. One node requests its restart permit before the
+/// others are drained.
 pub async fn not_in_step() -> Case {
     let strategy = Strategy {
         hard_fork: true,
@@ -253,6 +266,7 @@ pub async fn not_in_step() -> Case {
     (rig, MemberRequest::Permit(permit))
 }
 
+/// Triggers `PermitRepeated`: the host requests the drain permit that it already holds.
 pub async fn begin_repeated() -> Case {
     let rig = Rig::permitted().await;
     rig.send_health_samples();
@@ -269,6 +283,7 @@ pub async fn plan_not_in_progress() -> Case {
     (rig, MemberRequest::Permit(permit))
 }
 
+/// Triggers `GrantOfOldTerm`: the grant was committed before the leader's current term.
 pub async fn take_of_old_term() -> Case {
     let rig = Rig::granted().await.restart().await;
     rig.open_term().await;
@@ -277,10 +292,12 @@ pub async fn take_of_old_term() -> Case {
     (rig, MemberRequest::Permit(permit))
 }
 
+/// Triggers `GrantTooOld`: the host requests a permit more than `GRANT_AGE_MAX` after the grant.
 pub async fn take_too_old() -> Case {
     let rig = Rig::granted().await;
     let tick = submission(ME, Command::Tick(Tick { previous_ms: 1 }));
-    // One entry advances the replicated run time by at most two seconds.
+    // A grant's age is measured on the replicated run-time clock, which one entry advances by at
+    // most two seconds.
     let Millis(age) = GRANT_AGE_MAX;
     for _ in 0..=age / 2_000 {
         let late = Submission {

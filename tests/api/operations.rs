@@ -1,5 +1,9 @@
 //! Tests the endpoints that do in one request what the CLI does in several (drain, supersede,
 //! continue and scope operations), and those for holds, artifacts and journal export.
+//!
+//! `supersede` replaces an active plan with a successor, and `continue` creates a successor for a
+//! plan that has ended. A scope is a named group of nodes, and a cutover is a roll of one scope. A
+//! hold blocks rolls until it expires or is released.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::base::digest::Digest;
@@ -109,6 +113,7 @@ async fn scope_endpoints_cut_over_roll_back_and_approve() {
     let cutover = || post_release("/scopes/west/cutovers", json!({}));
     let created = send_expecting(&rig, cutover(), 201).await;
     assert_eq!(created["plan"]["asked_nodes"], json!(["node-2"]));
+    // Record that the node became unreachable, and then that it is reachable again.
     for is_heard in [false, true] {
         let (plan, node) = (PLAN, node_name(2));
         rig.must_apply(
@@ -153,8 +158,8 @@ async fn scope_endpoints_cut_over_roll_back_and_approve() {
             .unwrap()
             .contains("\nplan p-2\nrevision 1\n")
     );
-    // The scope's endpoint resolves to the plan, so both endpoints reject this token, the plan's
-    // author, alike.
+    // The scope's endpoint resolves to the plan, so both endpoints must return the same rejection
+    // for this token, which created the plan.
     let approval = ApiRequest::post(
         "/scopes/west/approvals",
         json!({ "revision": 1, "signature": "AA==" }),
@@ -164,6 +169,7 @@ async fn scope_endpoints_cut_over_roll_back_and_approve() {
         approval.send(&rig.api).await.json(),
         direct.send(&rig.api).await.json()
     );
+    // With a second pending plan in the scope, the scope's endpoint is ambiguous.
     send_expecting(&rig, cutover(), 201).await;
     assert_rejected(&rig, approval, 409, "no_plan_meant").await;
     assert_eq!(rig.state().plans[&PlanId(3)].status, Status::Pending);

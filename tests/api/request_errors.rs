@@ -1,7 +1,7 @@
 //! Tests the errors that the HTTP layer returns before a command reaches the state machine.
 //!
 //! Every error `Kind` is triggered over HTTP against a real member. A `Kind` without a case does
-//! not compile.
+//! not compile. The last test covers the valid forms of `max_unavailable`.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::plans::strategy::Strategy;
@@ -22,8 +22,8 @@ use crate::operations::artifact_request;
 enum Trigger {
     /// Send this request.
     Request(ApiRequest),
-    /// Send a request to pause a plan that ends with these raw bytes, which a normal client would
-    /// not send.
+    /// Send the start of a request to pause a plan, followed by these raw bytes. A normal client
+    /// would not send them.
     Raw(&'static [u8]),
     /// Request the web page under an unknown host name.
     UnknownHost,
@@ -33,6 +33,7 @@ enum Trigger {
     WatcherLimit,
 }
 
+/// Generates `ALL` and `case` from rows of an error kind, its HTTP status and its trigger.
 macro_rules! kinds {
     ($($kind:ident $status:literal $way:expr;)*) => {
         const ALL: &[Kind] = &[$(Kind::$kind),*];
@@ -127,6 +128,8 @@ async fn every_error_kind_returns_its_code_and_changes_nothing() {
     let scope = ApiRequest::put("/scopes/payments", json!({ "nodes": ["node-1"] }));
     assert_eq!(scope.send(&rig.api).await.status, 200);
     for kind in ALL {
+        // This kind requires a trusted repository. It is last in the table, so the repository does
+        // not affect the other cases.
         if *kind == Kind::ReleaseRefused {
             let repository = repository();
             let trust = Command::TrustRepository(TrustRepository { repository });

@@ -1,4 +1,7 @@
-//! Rejection cases and tests for rollbacks and backup restores. `main.rs` runs the cases over HTTP.
+//! Rejection cases and tests for rollbacks and backup restores.
+//!
+//! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
+//! sends the request over HTTP.
 
 use aegis_updates_api::plan::Plan;
 use aegis_updates_core::fleet::intent::PermitKind;
@@ -45,10 +48,12 @@ async fn completed() -> Rig {
     rig
 }
 
+/// The plan made no database backups, so there is nothing to restore.
 pub async fn no_backup() -> Case {
     (completed().await, plan_action("restore"))
 }
 
+/// A later plan rolled the same release again, so the first plan's backups would be out of date.
 pub async fn rolled_again() -> Case {
     let rig = completed().await;
     rig.create_plan(spec(None, Strategy::default())).await;
@@ -90,6 +95,8 @@ pub async fn took_back() -> Case {
     )
 }
 
+/// An irreversible release cannot be rolled back once a node has received a restart permit, the
+/// leader's lease to restart it. That is the plan's point of no return.
 pub async fn past_no_return() -> Case {
     let rig = Rig::with_nodes(3).await;
     let mut plan_spec = spec(None, Strategy::default());
@@ -97,6 +104,7 @@ pub async fn past_no_return() -> Case {
     rig.create_plan(plan_spec).await;
     rig.execute_plan().await;
     rig.stage().await;
+    // Grant the second node's update, with evidence that all three nodes are healthy.
     rig.must_apply(ME, rig.grant(2, &[1, 2, 3]).into()).await;
     for kind in [PermitKind::Drain, PermitKind::Restart] {
         let (node, permit) = (node_name(2), rig.permit(kind, 1));

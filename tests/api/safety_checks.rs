@@ -1,5 +1,8 @@
-//! Rejection cases and tests for the safety checks (gates) that must pass before a plan starts or a
-//! node is stopped.
+//! Rejection cases and tests for the safety checks (`gate` in the code) that must pass before a
+//! plan starts or a node is stopped.
+//!
+//! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
+//! sends the request over HTTP.
 
 use aegis_updates_core::fleet::intent::PermitKind;
 use aegis_updates_core::plans::strategy::Strategy;
@@ -11,6 +14,7 @@ use serde_json::json;
 
 use crate::client_rejections::{ApiRequest, Case, plan_request};
 
+/// The update window is shorter than the soak time, for which a node is observed after its update.
 pub async fn window_too_short() -> Case {
     let strategy = json!({ "window": "daily 02:00-02:01", "deadlines": { "soak": "2m" } });
     (
@@ -19,16 +23,20 @@ pub async fn window_too_short() -> Case {
     )
 }
 
+/// The `databases` check protects availability, so it cannot be overridden.
 pub async fn gate_needed() -> Case {
     let path = "/plans/p-1/overrides/databases";
     (Rig::running().await, ApiRequest::post(path, json!({})))
 }
 
+/// A hard fork must be able to roll back, so its release cannot be irreversible.
 pub async fn way_back_needed() -> Case {
     let fields = json!({ "irreversible": true, "strategy": { "hard_fork": true } });
     (Rig::with_nodes(3).await, plan_request(fields))
 }
 
+/// A hard-fork plan cannot start if the identity epoch has advanced since the plan was created.
+/// That epoch counts changes of members, administrators and trust.
 pub async fn epoch_fenced() -> Case {
     let rig = Rig::pending_with(Strategy {
         hard_fork: true,
@@ -43,11 +51,15 @@ pub async fn epoch_fenced() -> Case {
     )
 }
 
+/// `basis` identifies the nodes and binaries that a preview saw. This one does not match the
+/// cluster.
 pub async fn preview_outdated() -> Case {
     let body = json!({ "plan_id": "p-1", "basis": old_binary().digest });
     (Rig::pending().await, ApiRequest::post("/execute", body))
 }
 
+/// The leader withholds a restart permit (a host's lease to restart its database) until the other
+/// members' health samples show that they have applied the latest cache invalidation.
 #[tokio::test]
 async fn restart_permit_waits_for_cache_invalidation() {
     let rig = Rig::permitted().await;

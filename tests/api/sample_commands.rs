@@ -1,4 +1,7 @@
-//! Valid and invalid samples of the client and membership commands, as input for `command_sweep`.
+//! Valid and invalid samples of the client and membership commands. `command_sweep` applies them to
+//! many cluster states, to check that a rejected command changes nothing.
+//!
+//! Node, member and plan number 9 do not exist in those states.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +33,7 @@ use aegis_updates_testbed::in_process::rig::ME;
 
 use crate::command_sweep::{PLANS, nodes};
 
+/// Commands for plans, nodes and tokens.
 pub fn operator_commands() -> Vec<Command> {
     let mut commands = vec![
         Command::CreatePlan(spec(None, Strategy::default())),
@@ -105,6 +109,8 @@ pub fn operator_commands() -> Vec<Command> {
     commands
 }
 
+/// Edits of a plan's deadlines: with the same source, with a new URL, and with a new URL and
+/// digest.
 fn edits(plan: PlanId) -> [Command; 3] {
     let elsewhere = |sha256: &[u8]| Source {
         url: "https://ok.example/elsewhere".to_owned(),
@@ -124,6 +130,8 @@ fn edits(plan: PlanId) -> [Command; 3] {
     })
 }
 
+/// Commands for the release repository and quarantine. `command_sweep` relies on the order of the
+/// first two.
 pub fn release_commands() -> Vec<Command> {
     let mut repository = repository();
     let revocation = Revocation {
@@ -152,6 +160,8 @@ pub fn release_commands() -> Vec<Command> {
     vec![trust, quarantine, keep, lift, schedule]
 }
 
+/// Commands for forming and joining a cluster, settings, CA rotation, the cluster version and
+/// membership changes.
 pub fn membership_commands() -> Vec<Command> {
     let founder = FormCluster {
         cluster: "another".to_owned(),

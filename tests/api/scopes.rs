@@ -1,4 +1,8 @@
-//! Rejection cases for scopes, holds and drains. `main.rs` runs them over HTTP.
+//! Rejection cases for scopes (named groups of nodes), holds (temporary blocks on rolls) and
+//! drains.
+//!
+//! Each function prepares a cluster and returns it with a request that it must reject. `main.rs`
+//! sends the request over HTTP.
 
 use aegis_updates_core::state_machine::commands::{Command, HoldRolls};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
@@ -18,6 +22,7 @@ pub async fn not_drained() -> Case {
     (Rig::with_nodes(3).await, ask)
 }
 
+/// The scope names an approver that is not a token with an approval key.
 pub async fn no_approver_token() -> Case {
     let body = json!({ "nodes": ["node-1"], "approvers": ["nobody"] });
     (
@@ -26,6 +31,7 @@ pub async fn no_approver_token() -> Case {
     )
 }
 
+/// The caller has no hold to release. The only hold belongs to a member.
 pub async fn held_by_others() -> Case {
     let rig = Rig::with_nodes(3).await;
     rig.must_apply(ME, Command::HoldRolls(HoldRolls { ttl_ms: 60_000 }))

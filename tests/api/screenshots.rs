@@ -1,4 +1,5 @@
-//! Takes screenshots of the web page during a roll of 1,000 simulated hosts, for visual review.
+//! Takes screenshots of the web page during a rolling update of 1,000 simulated hosts, for visual
+//! review.
 
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ async fn page() {
     let browser = Browser::start().await.expect("chromedriver is installed");
     let mut roll = SimulatedRoll::new(1_000, Duration::ZERO).await;
     roll.stage().await;
+    // Update some nodes without delay, so that the page shows partial progress.
     for _ in 0..140 {
         roll.update_next_node().await;
     }

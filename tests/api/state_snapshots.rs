@@ -1,5 +1,9 @@
-//! Rejection cases for the operator-managed state (`records`): state snapshots, restores, journal
-//! pruning and replacing an administrator. `main.rs` runs them over HTTP.
+//! Rejection cases for the operator-managed state (`records` in the API): state snapshots,
+//! restores, journal pruning and replacing an administrator. A state snapshot is a digest of that
+//! state, signed by a majority of members.
+//!
+//! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
+//! sends the request over HTTP.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::token::Permission;
@@ -40,6 +44,7 @@ fn restore(key: &str) -> ApiRequest {
     ApiRequest::post("/records", body)
 }
 
+/// A backup can only be restored into a new cluster, and this one already has a state snapshot.
 pub async fn not_new() -> Case {
     let rig = Rig::with_nodes(1).await;
     propose(&rig).await;
@@ -50,10 +55,12 @@ pub async fn not_new() -> Case {
     (rig, restore("settings"))
 }
 
+/// The backup contains an unknown key, so it is invalid.
 pub async fn no_records() -> Case {
     (Rig::with_nodes(1).await, restore("nothing/known"))
 }
 
+/// No state snapshot confirms the journal export that the request names.
 pub async fn not_exported() -> Case {
     let body = json!({ "chain": "0".repeat(64) });
     (
@@ -66,6 +73,7 @@ pub async fn unknown_snapshot() -> Case {
     (fenced().await, ApiRequest::delete("/snapshots/s-9"))
 }
 
+/// Snapshot epoch 1 already has a state snapshot.
 pub async fn old_epoch() -> Case {
     let body = json!({ "epoch": 1 });
     (fenced().await, ApiRequest::post("/snapshots", body))
@@ -79,11 +87,13 @@ pub async fn too_many_snapshots() -> Case {
     (rig, ApiRequest::post("/snapshots", json!({})))
 }
 
+/// Builds a request, without signatures, to replace the administrator token `one` with `new`.
 fn replace(new: &str) -> ApiRequest {
     let body = json!({ "old": "one", "new": new, "signatures": [] });
     ApiRequest::post("/admins/replacements", body)
 }
 
+/// The tokens in the request are not administrator tokens.
 pub async fn no_admin() -> Case {
     (Rig::with_nodes(1).await, replace("nobody"))
 }

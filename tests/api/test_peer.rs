@@ -37,6 +37,7 @@ pub async fn start_peer_in_cluster(
         member: id,
         incarnation: 1,
     };
+    // Ignore fatal errors, because the peer's own storage is not under test.
     let fatal = Fatal::new(|_| {});
     let store = Store::open(dir.path(), identity, Presence::MayBeNew, fatal.clone()).unwrap();
     let peers = PeerSettings {

@@ -64,7 +64,8 @@ async fn watchers() {
 }
 
 /// Starts the watchers and pages, which run until the returned set is dropped. Watchers alternate
-/// between the requests of `execute --wait` and `plan watch`.
+/// between the requests of `execute --wait` and `watch`. Event streams resume after journal index
+/// `newest`.
 fn spawn_watchers(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> JoinSet<()> {
     let mut watching = JoinSet::new();
     for number in 0..pages {

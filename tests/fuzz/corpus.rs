@@ -64,6 +64,7 @@ pub fn entry_samples() -> Vec<EntrySample> {
 }
 
 /// Collects the distinct ledgers that simulated hosts had on disk while they had work recorded.
+/// Samples the first two simulated minutes of each seed.
 pub fn ledgers() -> Vec<Ledger> {
     let mut ledgers: Vec<Ledger> = Vec::new();
     for seed in SEEDS {
@@ -82,9 +83,11 @@ pub fn ledgers() -> Vec<Ledger> {
     ledgers
 }
 
+/// Creates the simulated cluster for a seed.
 fn world(seed: u64) -> World {
     let mut random = Random::new(seed);
     let setting = WorldConfig::generate(&mut random.split());
+    // `false` disables the event trace.
     let mut world = World::new(random.next(), setting, false);
     world.form();
     world

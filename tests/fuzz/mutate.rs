@@ -29,6 +29,8 @@ const EDGE_CASES: [&[u8]; 14] = [
 
 /// A nesting depth that would overflow the stack of a recursive decoder without a depth limit.
 const NESTING: usize = 50_000;
+/// Prefixes that open one nesting level: a MessagePack array and map, a JSON array and object, and
+/// a dotted TOML key.
 const NESTS: [&[u8]; 5] = [&[0x91], &[0x81, 0xa1, b'a'], b"[", b"{\"a\":", b"a."];
 
 /// Returns a copy of `original` with one to four mutations. `others` supplies the bytes for
@@ -47,6 +49,7 @@ pub fn bytes(
     bytes
 }
 
+/// Applies one random mutation and returns its name for the statistics.
 fn mutate_once(random: &mut Random, bytes: &mut Vec<u8>, others: &[Vec<u8>]) -> &'static str {
     let length = bytes.len() as u64;
     let at = random.between(0, length) as usize;

@@ -2,6 +2,9 @@
 //!
 //! Each mutated input is derived from its number alone, so a violation can print the command that
 //! reproduces it. A run ends with one line of statistics.
+//!
+//! The environment variable `SEEDS` sets the number of mutated inputs, not of seeds. `FROM` sets
+//! the first input's number, and `HOURS` a minimum duration.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -46,6 +49,7 @@ pub struct Target<'a> {
     /// The name of the test, which is printed in the command that reproduces a violation.
     pub name: &'static str,
     pub seeds: Vec<Vec<u8>>,
+    /// If this is `None`, only byte-level mutations are used.
     pub codec: Option<JsonCodec<'a>>,
     /// The default number of mutated inputs, as used in CI.
     pub inputs: u64,
@@ -121,7 +125,8 @@ impl Target<'_> {
         let base = random.between(0, self.seeds.len() as u64 - 1) as usize;
         let mut of = &self.seeds[base];
         if random.percent(20) {
-            // Mutate a different seed, so that the input does not match the context of `base`.
+            // Mutate a random seed but still report `base`, so that the check gets an input that
+            // does not fit its context, such as a log entry for another state.
             of = random.pick(&self.seeds).unwrap_or(of);
         }
         if let Some(codec) = &self.codec

@@ -1,5 +1,8 @@
 //! Tests the database adapters and health checks against reference nodes, test servers that respond
 //! like `aegis-server`.
+//!
+//! The Aegis adapter drains a node by asking each peer to mark it offline. The node's next
+//! heartbeat clears this drain mark.
 
 use std::time::Duration;
 
@@ -91,7 +94,7 @@ async fn drain_marks_node_offline_until_next_heartbeat() {
     let directory = tempfile::tempdir().unwrap();
     let release = build_release(directory.path());
     let mut fixtures = NodeSetup::cluster(directory.path(), 2);
-    // Slow heartbeats, so that the mark can be seen before it is undone.
+    // Raise `REFERENCE_HEARTBEAT_MS`, so that the mark can be seen before a heartbeat clears it.
     for fixture in &mut fixtures {
         fixture.environment[1].1 = "2000".to_owned();
     }

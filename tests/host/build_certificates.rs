@@ -1,5 +1,8 @@
 //! Tests build certificates: signed statements in which a builder attests that it built a binary
 //! from a given source. Covers which certificates count, and forged or conflicting ones.
+//!
+//! Also tests enclave attestations, and the error for a release that requires an intermediate
+//! version.
 
 use std::fs;
 use std::num::NonZeroUsize;
@@ -18,6 +21,7 @@ use rustls::pki_types::pem::PemObject as _;
 use super::interop::run_python_tuf;
 use super::threats::{NOW, RepositoryFixture, binary, manifest};
 
+/// The repository URL and commit that the test certificates name.
 pub const SOURCE: (&str, &str) = ("https://source.example/aegis", "0a1b2c3d");
 
 /// Creates a fixture whose host requires certificates from two of three builders.
@@ -36,8 +40,8 @@ fn require_builders(builders: Vec<PathBuf>, needed: Option<usize>) -> FetchConfi
     }
 }
 
-/// Creates a certificate, signed with the key named `by`, that `builder` built a file with this
-/// content.
+/// Creates a certificate which states that `builder` built a file with this content, and signs it
+/// with the named key.
 pub async fn certificate(
     fixture: &RepositoryFixture,
     by: &str,

@@ -1,5 +1,11 @@
-//! Tests the built-in supervisor with a real database process. The database outlives the daemon,
-//! restarts after a crash, and receives one signal per stop.
+//! Tests the built-in supervisor, the process that runs the database if no external process manager
+//! does. The tests use a real database process. It must outlive the daemon and the supervisor,
+//! restart after a crash, and run only allowed binaries.
+//!
+//! Also tests binary swaps, full disks, a foreign process on the database's port, and the count of
+//! client connections.
+//!
+//! The `false` in each `stop` call is `stays_down`, which only affects external process managers.
 
 use std::fs;
 use std::io::Write;
@@ -334,6 +340,7 @@ async fn supervisor_starts_database_on_full_disk() {
         host.manager.status().await.is_err(),
         "there is no socket yet"
     );
+    // Add inodes. `host.mounted` unmounts the file system, so discard the second guard.
     std::mem::forget(TmpfsMount::mount(&data_dir, "remount,nr_inodes=100"));
     host.wait_status("it is reached", |status| status.database.is_some())
         .await;
@@ -464,6 +471,7 @@ async fn foreign_process_on_port_is_reported_and_left_running() {
     let foreign = host.build_release(&Recipe::healthy("0.9.0"), "foreign");
     let elsewhere = NodeSetup::new(host.root.path(), "foreign-node");
     let mut arguments = elsewhere.arguments();
+    // Replace the port argument, so that the foreign process takes the database's port.
     arguments[1] = host.place.port.number.to_string();
     let mut foreign_process = tokio::process::Command::new(&foreign.path)
         .args(arguments)

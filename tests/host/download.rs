@@ -1,5 +1,5 @@
-//! Tests binary downloads from working, broken and malicious origin servers, and from other
-//! members.
+//! Tests binary downloads from working, broken and malicious origins (the web servers that host
+//! releases), from `file://` URLs, and from other members.
 
 use std::fs;
 use std::path::Path;
@@ -18,6 +18,7 @@ use crate::fake_cluster::FakeCluster;
 
 const SIZE: usize = 300_000;
 
+/// Returns the content of the test binary.
 fn bytes() -> Vec<u8> {
     (0..SIZE).map(|number| (number % 251) as u8).collect()
 }
@@ -31,6 +32,7 @@ fn limits() -> Limits {
     }
 }
 
+/// Builds a download client with this URL allowlist.
 fn client(allowed: &[&str]) -> Client {
     let origins = Origins::parse(allowed).unwrap();
     Client::new(origins, &FetchConfig::default(), Duration::from_secs(5)).unwrap()

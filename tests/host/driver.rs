@@ -1,7 +1,8 @@
 //! Tests the driver, which runs the host state machine's actions (`Effect`), against a model host.
 //!
 //! The ledger is the host's durable record of its progress. The driver must persist it before
-//! performing an action or reporting a result.
+//! performing an action or reporting a result. The driver also sets the readiness switch, which
+//! tells the load balancer whether to route clients to the database.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -33,8 +34,8 @@ use crate::fake_cluster::FakeCluster;
 /// action.
 const WRITE_DELAY: Duration = Duration::from_millis(3);
 
-/// A host whose files and processes are plain values. It records every action that the ledger on
-/// disk does not contain.
+/// A host whose files and processes are plain values. It records a violation if an action runs
+/// while the persisted ledger does not list it as in flight.
 struct ModelHost {
     cluster: Arc<FakeCluster>,
     switch: ReadinessSwitch,
@@ -42,10 +43,12 @@ struct ModelHost {
 }
 
 struct Inner {
+    /// The ledger as it was last persisted.
     disk: Ledger,
     /// Writing the ledger fails with a full disk when it would record this action.
     full_at: Option<&'static str>,
     running: Option<Digest>,
+    /// The database passes its own health check.
     responds: bool,
     /// The database listens on a different port than the daemon is configured to probe.
     wrong_port: bool,
@@ -99,6 +102,7 @@ impl ModelHost {
         driver.run(stop).await
     }
 
+    /// Instructs the host to update from 1.0.0 to 1.1.0.
     fn update(&self) {
         self.cluster.set_intent(Goal::Update {
             target: binary("1.1.0"),

@@ -1,8 +1,11 @@
-//! Tests the executor, which performs the agent's actions: what it reads, what it backs up, and its
-//! timeouts.
+//! Tests the executor, which performs the agent's actions on a host: what it reads, what it backs
+//! up, its timeouts, and its health samples.
 //!
-//! A named pipe simulates a slow disk. Opening or reading it blocks until the test responds, and no
-//! signal or timeout interrupts that.
+//! An update first prepares the new binary next to the installed one, and then swaps it in with a
+//! rename. The swap must happen before the lease from the leader (the restart permit) expires.
+//!
+//! A named pipe simulates a slow disk. Opening or reading it blocks until the test opens its other
+//! end, and no signal or timeout interrupts that.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -103,6 +106,7 @@ impl ExecutorFixture {
         fs::read(self.paths.install.program()).unwrap()
     }
 
+    /// Stores these bytes as a downloaded binary and returns their digest.
     fn stage(&self, bytes: &[u8]) -> Digest {
         let digest = Digest::of(bytes);
         fs::write(self.staged(&digest), bytes).unwrap();
@@ -127,6 +131,8 @@ impl ExecutorFixture {
         self.run(Effect::BackUp { digest, timeout }).await
     }
 
+    /// Swaps in the prepared binary, under a lease that expires at `not_after_ms` on the boot
+    /// clock.
     async fn swap(&self, digest: Digest, not_after_ms: u64) -> Result<EffectOutput, Failure> {
         let not_after_ms = Some(not_after_ms);
         self.run(Effect::Swap {
@@ -244,8 +250,8 @@ async fn backup_times_out_on_slow_disk() {
     host.back_up(Digest::of(OLD), LONG).await.unwrap();
 }
 
-/// The rollback target is fixed at preflight, and a different binary may be running by the time of
-/// the backup.
+/// The rollback target, the binary that a rollback restores, is chosen before the update starts. A
+/// different binary may be running by the time of the backup.
 #[tokio::test]
 async fn backup_must_match_rollback_target() {
     let host = ExecutorFixture::new();

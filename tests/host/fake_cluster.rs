@@ -1,5 +1,6 @@
-//! A fake cluster for single-host tests. It implements the agent's `Link` and accepts every report
-//! and permit request.
+//! A fake cluster for single-host tests. It implements `ClusterLink`, the host agent's interface to
+//! the cluster. It accepts every report and every request for a permit (a lease to drain or restart
+//! the database).
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -20,7 +21,9 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 pub struct FakeCluster {
+    /// The part of the cluster state that concerns this host.
     applied: watch::Sender<AppliedState>,
+    /// A counter that increases whenever `applied` changes.
     changes: watch::Sender<u64>,
     pub reports: Mutex<Vec<Observation>>,
     pub permits: Mutex<Vec<Permit>>,

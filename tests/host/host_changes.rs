@@ -1,5 +1,8 @@
-//! Tests how the built-in supervisor handles changes on the host: signals, new settings, an
-//! externally installed binary and a busy port.
+//! Tests how the built-in supervisor, which runs the database, handles changes on the host:
+//! signals, new settings, an externally installed binary, a daemon that does not return, and a busy
+//! port. Also tests the database's groups and file limit, and a read-only install directory.
+//!
+//! The `false` in each `stop` call is `stays_down`, which only affects external process managers.
 
 use std::fs;
 use std::io::IoSlice;
@@ -102,6 +105,8 @@ async fn launch_settings_apply_on_update_and_revert_on_rollback() {
     let running = host.running().await;
     let backup = backup_current_binary(Source::Process(running.identity.pid), &backups);
     let backup = backup.await.unwrap();
+    // `Configured` starts a binary with the current settings. `Before` uses the settings that this
+    // binary last ran with, as a rollback does.
     for (path, digest, with, expected) in [
         (
             &release.path,
@@ -168,6 +173,7 @@ async fn last_good_binary_runs_after_external_install() {
 #[tokio::test]
 async fn stopped_database_restarts_if_daemon_does_not_return() {
     let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
+    // After this long, the supervisor presumes that the daemon is dead and starts the database.
     host.settings.back_after = Duration::from_millis(500);
     host.save_settings();
     host.start().await;
@@ -203,7 +209,8 @@ async fn database_gets_file_limit_and_supplementary_groups() {
     assert_eq!(open_files, hard_limit);
 }
 
-/// The daemon must distinguish an unwritable directory from another cluster's ownership marker.
+/// The daemon must distinguish an unwritable directory from another cluster's ownership marker, the
+/// file next to the binary that names the managing cluster.
 #[test]
 fn read_only_directory_is_not_an_ownership_conflict() {
     let directory = tempfile::tempdir().unwrap();

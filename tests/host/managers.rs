@@ -23,6 +23,7 @@ use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 
 use crate::test_host::{TestHost, kill};
 
+/// Environment variable with the path of the `pm2` executable.
 const PM2_ENV: &str = "TESTED_PM2";
 /// Environment variable that passes the test directory to the copy of this binary inside the
 /// systemd namespace.
@@ -48,6 +49,7 @@ async fn assert_swap_and_crash_recovery(host: &TestHost, manager: &ExternalManag
     let digest: Digest = release.sha256.parse().unwrap();
     let ready = prepare(&release.path, &host.settings.install_path, &digest);
     apply_binary(&ready.await.unwrap()).await.unwrap();
+    // `stays_down` is false, so the manager may start the new binary immediately.
     manager.stop(NODE_TIMEOUT, false).await.unwrap();
     // A restarted daemon repeats the stop. It must not send a second signal, which would hit the
     // new process.
@@ -212,6 +214,7 @@ async fn systemd_database_is_swapped_and_restarted() {
     );
 }
 
+/// The body of `systemd_database_is_swapped_and_restarted`, which runs it inside the namespace.
 /// Covers the `Restart=` policies `always`, `on-failure` and `no`.
 #[tokio::test]
 #[ignore = "a copy of this test runs it below a systemd of its own"]

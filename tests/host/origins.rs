@@ -1,5 +1,9 @@
-//! Tests downloads from realistic origins: release pages, redirects to object stores, proxies and
-//! private CAs.
+//! Tests downloads from realistic origins (the web servers that host releases): release pages,
+//! redirects to object stores, proxies and private CAs. Also tests resumed downloads, `SHA256SUMS`
+//! files and error messages.
+//!
+//! The strings `horse` and `battery` stand for secrets, which must not reach an error message or
+//! another server.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -56,6 +60,7 @@ async fn serve_tls((pem, key): (PathBuf, PathBuf), response: String) -> String {
     url
 }
 
+/// Returns a configuration that trusts the certificates in this file.
 fn trusting(path: &Path) -> FetchConfig {
     FetchConfig {
         ca_file: Some(path.to_owned()),

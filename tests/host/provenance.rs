@@ -1,5 +1,6 @@
-//! Tests a release's provenance (its declared source) against its release ID, its build
-//! certificates and the operators' own rebuild.
+//! Tests a release's provenance (its declared source) against its release ID and its build
+//! certificates, the signed statements of its builders. Also tests the `rebuilt` list, which holds
+//! the digests of the binaries that the operators have rebuilt themselves.
 
 use std::fs;
 
@@ -30,6 +31,7 @@ async fn release_id_and_certificates_must_match_signed_source() {
     };
     let mut other_lock = provenance_for(SOURCE.1, "1.1.0");
     other_lock.inputs.clear();
+    // Each case has the expected error code, or `None` if the host accepts the release.
     for (provenance, code) in [
         (provenance_for(SOURCE.1, "1.1.0"), None),
         (provenance_for(SOURCE.1, "1.0.0"), Some("other_release_id")),

@@ -1,5 +1,6 @@
 //! Tests which signed releases a repository offers to a cluster: superseded releases, required
-//! intermediate versions, cohorts and re-signing.
+//! intermediate versions, cohorts (named groups of clusters that get a release early) and
+//! re-signing. Also tests offline verification of copied metadata.
 
 use aegis_updates_core::releases::manifest::Manifest;
 use aegis_updates_core::releases::repository::Repository;
@@ -97,6 +98,7 @@ async fn cohort_release_is_offered_only_to_its_cohort() {
     };
     let known = fixture.stored_repository().await;
     assert_eq!(offered(&[], &known), ("1.1.0".to_owned(), None));
+    // The release's `not_before`, in milliseconds since the Unix epoch.
     let from = Some(1_798_077_600_000);
     assert_eq!(offered(&["early"], &known), ("1.2.0".to_owned(), from));
     // Re-signing the release without a cohort offers it to every cluster.
@@ -186,6 +188,8 @@ async fn same_binary_cannot_have_two_versions() {
 #[tokio::test]
 async fn only_an_irreversible_release_may_skip_another() {
     let fixture = RepositoryFixture::new().await;
+    // The last value is the version that the newest offer must require. A reversible release
+    // requires the irreversible one before it.
     for (version, irreversible, from) in [
         ("1.1.0", true, None),
         ("1.2.0", false, Some(Version::new(1, 1, 0))),

@@ -1,5 +1,6 @@
-//! Tests signing keys for release repositories: signature thresholds, stolen keys, and recovery by
-//! rotating the root.
+//! Tests signing keys for release repositories, which follow The Update Framework (TUF): signature
+//! thresholds, stolen keys, and recovery by rotating the root. The root is the metadata file that
+//! lists the trusted keys.
 
 use std::fs;
 use std::slice::from_ref;
@@ -21,6 +22,7 @@ async fn duplicate_key_counts_once() {
     assert!(keygen(&one).is_err(), "a key is never replaced");
     let key = [fixture.key("repository")];
     let twice = LocalRepository::new(fixture.path("twice"));
+    // A threshold of 2 cannot be met by listing one key twice.
     let refused = twice.init(&[one.clone(), one.clone()], 2, &key, YEAR).await;
     assert!(refused.unwrap_err().contains("2 distinct keys"));
     assert!(twice.init(&[one, other], 2, &key, YEAR).await.is_ok());

@@ -1,5 +1,5 @@
-//! Tests staging, which validates a downloaded binary, and its trial run, using real builds of the
-//! reference node (the test database).
+//! Tests staging, which validates a downloaded binary, and the probe that then runs it with
+//! `--help`. Uses real builds of the reference node (the test database).
 
 use std::fs;
 
@@ -37,6 +37,7 @@ async fn staging_rejects_truncated_and_wrong_architecture_binaries() {
     assert!(matches!(error, Error::Truncated { .. }), "{error}");
 
     let mut foreign = whole;
+    // Set the ELF `e_machine` field to the other architecture: 62 is x86-64, and 183 is AArch64.
     let other: u16 = if cfg!(target_arch = "aarch64") {
         62
     } else {

@@ -1,5 +1,6 @@
-//! Runs the agent's driver with the real executor and a real database, to test that it replaces a
-//! dead supervisor without an instruction from the cluster.
+//! Tests that the host agent replaces a dead supervisor (the process that runs the database)
+//! without an instruction from the cluster. Runs the agent's driver with the real executor and a
+//! real database.
 
 use std::sync::Arc;
 use std::time::Duration;

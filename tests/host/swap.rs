@@ -1,5 +1,8 @@
-//! Tests the binary swap. It preserves file attributes, is atomic, and rejects a prepared file that
-//! was tampered with.
+//! Tests the binary swap. `prepare` copies the new binary next to the installed one, and
+//! `apply_binary` renames it into place.
+//!
+//! The swap preserves file attributes, is atomic, can be resumed or discarded, and rejects a
+//! prepared file that was tampered with.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};

@@ -32,6 +32,7 @@ pub struct TestHost {
     /// directory is removed.
     pub mounted: Option<TmpfsMount>,
     pub root: tempfile::TempDir,
+    /// The database's port, data directory and environment, with helpers to query it.
     pub place: NodeSetup,
     pub settings: Settings,
     pub manager: Arc<BuiltinManager>,
@@ -167,6 +168,7 @@ impl Drop for TmpfsMount {
     }
 }
 
+/// Sends SIGKILL to a process. Does nothing if it has already exited.
 pub fn kill(pid: u32) {
     let pid = Pid::from_raw(pid as i32).expect("a pid is positive");
     let _ = kill_process(pid, Signal::KILL);
@@ -186,6 +188,7 @@ fn settings_path(data_dir: &Path) -> PathBuf {
     data_dir.join("settings.json")
 }
 
+/// Returns the arguments that make a copy of this test binary run only the named ignored test.
 fn body_arguments(name: &str) -> [&str; 4] {
     ["--exact", name, "--ignored", "--nocapture"]
 }

@@ -1,8 +1,11 @@
-//! Tests that a host rejects attacks on signed (TUF) releases by an attacker who controls the web
-//! server, a mirror or the Raft log.
+//! Tests that a host rejects attacks on releases that are signed with The Update Framework (TUF).
+//! The attacker controls the web server, a mirror or the Raft log.
 //!
-//! Each attack has a control: the same setup without the tampering, which the host accepts. This
-//! file also defines `RepositoryFixture`, which the other signing tests share.
+//! Each attack has a control: the same setup without the tampering, which the host accepts. The
+//! last test checks that a failed attempt to add a release changes nothing.
+//!
+//! This file also defines `RepositoryFixture`, which the other signing tests share. Its default
+//! repository is named `repository`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -56,6 +59,7 @@ pub fn manifest(version: &str) -> Manifest {
     }
 }
 
+/// Returns the binary that `RepositoryFixture::sign` signs for this version.
 pub fn binary(version: &str) -> Binary {
     Binary {
         version: version.to_owned(),
@@ -83,6 +87,7 @@ impl RepositoryFixture {
         let (root, key) = (self.path(&format!("{name}.root")), self.key(name));
         keygen(&root).unwrap();
         keygen(&key).unwrap();
+        // The root has one key and a signature threshold of 1.
         let created = LocalRepository::new(self.path(name))
             .init(&[root], 1, &[key], YEAR)
             .await;
@@ -118,6 +123,7 @@ impl RepositoryFixture {
         self.keyring.builders().unwrap().unwrap()
     }
 
+    /// Replaces the repository `to` with a copy of `from`.
     pub fn copy(&self, from: &str, to: &str) {
         let _ = fs::remove_dir_all(self.path(to));
         let copied = std::process::Command::new("cp")
@@ -141,6 +147,7 @@ impl RepositoryFixture {
         }
     }
 
+    /// Reads and verifies a repository with the host's keyring, at this wall time.
     pub async fn read_at(
         &self,
         repository: &Repository,

@@ -1,5 +1,5 @@
-//! Tests the client's retries against stub servers. A failed write reports the server's error,
-//! unless an earlier attempt had an unknown outcome.
+//! Tests the client's retries and its failover between endpoints, against stub servers. A failed
+//! write reports the server's error, unless an earlier attempt had an unknown outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,7 +1,9 @@
-//! Tests the HTTP router against an in-memory cluster: authorization, malformed requests and
-//! response shapes.
+//! Tests the HTTP router against an in-memory cluster: authorization, response shapes, idempotency
+//! keys, quorum loss, rate limits, event streams and unknown routes. One test also validates the
+//! CLI's argument definitions.
 //!
-//! Requests go straight to the router. The other API tests cover sockets and real members.
+//! Requests go straight to the router. This file defines `TestServer`, which the submodules share.
+//! The other API tests cover sockets and real members.
 
 mod client_retries;
 mod openapi;
@@ -44,6 +46,7 @@ struct TestResponse {
 }
 
 impl TestServer {
+    /// Creates a server whose rate limit is too high for a test to reach.
     fn new() -> Self {
         Self::with_rate_limit(1_000_000, 1_000_000)
     }
@@ -62,6 +65,7 @@ impl TestServer {
         serde_json::from_slice(&body.expect("a body").to_bytes()).expect("it is JSON")
     }
 
+    /// Sends a request with the token of `role`, or without a token if `role` is `None`.
     async fn send(&self, role: Option<Role>, method: &str, path: &str, body: &str) -> TestResponse {
         self.send_with_header(role, method, path, body, None).await
     }
@@ -298,6 +302,7 @@ async fn without_leader_writes_fail_and_local_reads_work() {
         let local = server
             .send_as_admin("GET", "/nodes?consistency=local", &json!({}))
             .await;
+        // `InMemoryService` reports a fixed staleness.
         assert_eq!(
             (local.status.as_u16(), &local.body["stale_ms"]),
             (200, &json!(1_500))

@@ -1,5 +1,6 @@
-//! Tests the OpenAPI document: it lists every route, its references resolve, and its enums match
-//! the plan types.
+//! Tests the OpenAPI document: it lists every route, its references resolve, its enums match the
+//! plan types, and it omits the product version. Also checks that no route bypasses the route
+//! table, from which the document is generated.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Tests how the API resolves a release from a partial request, and tests uploads and quarantine.
+//! Tests how the API resolves a release from a partial request. Also tests signed repositories,
+//! uploads and quarantine, which blocks a release from being rolled.
 //!
 //! The digest may be omitted if a `SHA256SUMS` file is published beside the binary. The URL may be
 //! omitted if the cluster already knows one.
@@ -17,6 +18,7 @@ async fn create_plan(server: &TestServer, mut body: Value) -> (u16, Value) {
     (response.status.as_u16(), response.body)
 }
 
+/// Returns the digest that `InMemoryService` publishes for a URL or a signed version.
 fn digest(url: &str) -> Value {
     json!(Digest::of(url.as_bytes()).to_string())
 }
@@ -91,6 +93,7 @@ async fn trusted_repository_requires_signed_releases() {
         (response.status.as_u16(), &response.body["url"]),
         (200, &json!(null))
     );
+    // `InMemoryService` allows unsigned releases only with the second repository.
     for (url, lax) in [
         ("https://ok.example/signed", false),
         ("https://ok.example/lax", true),

@@ -97,6 +97,7 @@ async fn plan_matches_schema_for_every_node_status() {
     assert_eq!(seen, listed);
 }
 
+/// Returns every status that a node can have in a plan.
 fn states() -> Vec<Status> {
     let (class, detail) = (Class::HealthGateFailed, "it answers 503".to_owned());
     let reason = "it is replaced".to_owned();
@@ -191,6 +192,7 @@ impl SchemaValidator<'_> {
     }
 }
 
+/// Returns the JSON Schema type of a value.
 fn kind(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",

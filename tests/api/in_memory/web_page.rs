@@ -1,5 +1,5 @@
-//! Tests the web page's static files, its sign-in, and what a browser may do with the session
-//! cookie.
+//! Tests the web page's static files, its sign-in, what a browser may do with the session cookie,
+//! the `Host` header check, and the response cache that the page uses when it polls.
 
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ type Header<'a> = (&'a str, &'a str);
 
 const HOST: Header = ("host", "localhost:7460");
 const SAME_ORIGIN: Header = ("origin", "http://localhost:7460");
+/// The custom header that a write must carry if it is authenticated by the session cookie.
 const PAGE_HEADER: Header = ("x-aegis-updates", "page");
 
 impl TestServer {

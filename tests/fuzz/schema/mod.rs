@@ -1,5 +1,5 @@
-//! Runs schemathesis against a live member. It generates valid and invalid requests from the
-//! OpenAPI document, and checks each response against that document.
+//! Runs schemathesis, an API fuzzer, against a live member. It generates valid and invalid requests
+//! from the OpenAPI document, and checks each response against that document.
 //!
 //! In addition, `monitor` compares the member's state before and after each request. No response
 //! may be a server error, and a rejected request must change nothing.
@@ -35,6 +35,7 @@ use crate::env_number;
 const PYTHON_VARIABLE: &str = "TESTED_PYTHON";
 /// The time limit for a run. A run of the default length takes about a tenth of it.
 const RUN_TIMEOUT: Duration = Duration::from_secs(500);
+/// The schemathesis checks to run on each response.
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
                       response_headers_conformance,response_schema_conformance,negative_data_rejection,\
                       unsupported_method,ignored_auth";
@@ -62,8 +63,8 @@ async fn schema_as_a_viewer() {
     assert_eq!(watch.changed(), 0, "a viewer changed something");
 }
 
-/// Fuzzes a one-member cluster with a token of `role`. Returns `None` if schemathesis is not
-/// installed.
+/// Fuzzes a one-member cluster with a token of `role`. `phases` and `examples` are the values for
+/// schemathesis's `--phases` and `--max-examples`. Returns `None` if schemathesis is not installed.
 async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Monitor>> {
     let python = std::env::var_os(PYTHON_VARIABLE).map(PathBuf::from);
     let program = python.map(|python| python.with_file_name("schemathesis"));
@@ -121,6 +122,7 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Monitor>> {
     Some(watch)
 }
 
+/// Serves the API behind the monitor, with a rate limit that is never reached. Returns the address.
 async fn serve(watch: &Arc<Monitor>, stop: &CancellationToken) -> String {
     let api = ApiState::with_limiter(
         watch.rig().member_service.clone(),

@@ -67,6 +67,7 @@ impl Monitor {
             .collect()
     }
 
+    /// Formats the number of responses per status, such as `200=12 404=3`.
     pub fn statuses(&self) -> String {
         let seen = self.locked();
         let counts = seen.statuses.iter();
@@ -83,8 +84,8 @@ impl Monitor {
     }
 }
 
-/// Passes a request to the API, and records a violation if it causes a server error or is rejected
-/// after changing the state.
+/// Passes a request to the API. Records a violation if the response is a server error, or if it is
+/// a client error and the state has changed.
 pub async fn check_request(
     State(watch): State<Arc<Monitor>>,
     request: Request,

@@ -16,6 +16,7 @@ use crate::runner::{Target, Verdict};
 #[test]
 fn archives() {
     let program = fs::read("/proc/self/exe").expect("this test has a file");
+    // The ELF header is enough for the file to be recognized as a binary.
     let program = &program[..64];
     let mut tar = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::none()));
     let mut zip = zip::ZipWriter::new(std::io::Cursor::new(Vec::new()));
@@ -57,6 +58,7 @@ fn archives() {
     target.run();
 }
 
+/// The outer error is a failure of the test's own I/O. The inner error is a violation.
 fn check_input(bytes: &[u8]) -> std::io::Result<Result<Verdict, String>> {
     let mut file: File = tempfile::tempfile()?;
     file.write_all(bytes)?;

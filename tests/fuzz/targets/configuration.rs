@@ -41,6 +41,8 @@ fn configuration() {
         check: &|_, bytes| check_input(bytes),
     };
     target.run();
+    // These variables are not used as seeds, which must be valid. Only check that they cause no
+    // panic.
     for set in &variables[2..] {
         let _ = check_input(format!("{EXAMPLE}{VARIABLES_SEPARATOR}{set}").as_bytes());
     }

@@ -1,5 +1,5 @@
-//! Fuzzes Raft snapshot files. The rows of a file that decodes must survive a round trip, and
-//! restoring them must return either a state or an error.
+//! Fuzzes Raft snapshot files (`image` in file and test names). The rows of a file that decodes
+//! must survive a round trip, and restoring them must return either a state or an error.
 
 use std::path::Path;
 
@@ -17,6 +17,7 @@ fn images() {
     let dir = dir.expect("a directory");
     let path = dir.path().join("fuzzed.image");
     let mut seeds = Vec::new();
+    // A sparse selection of states is enough, because each one is written to a file.
     for moment in entry_samples().iter().step_by(97) {
         let rows = persistence::all_rows(&moment.state).expect("it is encoded");
         let row = |(key, value)| (Column::Application, key, value);

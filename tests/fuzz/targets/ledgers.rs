@@ -47,6 +47,7 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
 fn run_host(ledger: Ledger) {
     let other = Digest::of(b"another boot");
     for boot in [ledger.boot.unwrap_or(other), other] {
+        // Uptimes of zero, one minute and about 35 years.
         for ms in [0, 60_000, 1 << 40] {
             let now = Now { boot, ms };
             let mut host = Host::new(ledger.clone());
@@ -64,6 +65,9 @@ fn run_host(ledger: Ledger) {
     }
 }
 
+/// Returns typical inputs for a host: contact with the cluster, healthy and unhealthy probes, and
+/// cluster state for both the ledger's newest generation and the initial one. A generation is a
+/// per-node counter that increases with each new desired state.
 fn inputs(ledger: &Ledger, ms: u64) -> Vec<Input> {
     let probe = |healthy| HealthProbe {
         at_ms: ms,

@@ -1,5 +1,6 @@
-//! Fuzzes release manifests with their builder certificates and attestations. No mutation may make
-//! them valid for a binary that was not signed.
+//! Fuzzes release manifests with their build certificates and enclave attestations. A manifest that
+//! decodes must survive a round trip, and no mutation may make it valid for a binary that was not
+//! signed.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;

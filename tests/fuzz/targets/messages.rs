@@ -110,6 +110,8 @@ fn round_trip<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<Vec<u8>, S
     encode(&decode::<T>(body)?)
 }
 
+/// Builds the seeds for `peer_bodies`. Each number passed to `tagged` is the index of the message
+/// type in that test's list.
 fn samples() -> Vec<Vec<u8>> {
     let mut samples = Vec::new();
     for moment in entry_samples().into_iter().step_by(5) {

@@ -13,6 +13,7 @@ use crate::runner::{Target, Verdict};
 #[test]
 fn rows() {
     let mut seeds = BTreeSet::new();
+    // Every seventh state is enough, because consecutive states share most of their rows.
     for moment in entry_samples().iter().step_by(7) {
         let rows = all_rows(&moment.state).expect("it is encoded");
         seeds.extend(rows.iter().map(join_row));

@@ -1,5 +1,6 @@
 //! Fuzzes the parsers for short strings in paths, files and flags: names, IDs, digests, durations,
-//! roles, URL origins and join tickets.
+//! roles, URL origins and join tickets. No parser may panic, and every value except an origin must
+//! survive a round trip.
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;

@@ -1,5 +1,10 @@
-//! Tests the reference node (the test database) without faults: durability, peer discovery, login,
-//! shutdown, and the trailer that turns its binary into a release.
+//! Tests the normal behavior of the reference node (the test database): durability, peer discovery,
+//! login, backups and shutdown.
+//!
+//! Also tests the trailer, a record of the version and faults that the `mint` subcommand appends to
+//! the binary to make it a release.
+//!
+//! `node.exit` returns `Some(Ok(code))` if the process exits within the timeout.
 
 use std::fs;
 use std::process::Stdio;
@@ -179,13 +184,14 @@ async fn corrupt_trailer_is_rejected() {
     let root = TempDir::new().unwrap();
     let release = good_release(&root);
     let mut bytes = fs::read(&release.path).unwrap();
+    // Flip a bit inside the trailer.
     let at = bytes.len() - 60;
     bytes[at] ^= 1;
     let path = root.path().join("damaged");
     fs::write(&path, &bytes).unwrap();
     fs::set_permissions(&path, fs::metadata(&release.path).unwrap().permissions()).unwrap();
     let output = std::process::Command::new("sh")
-        // The shell opens the file in a separate process. See "text file busy" on `mint`.
+        // Start the file through a shell, to avoid a "text file busy" error (see `Recipe::build`).
         .args(["-c", "exec \"$0\" --data-dir /nonexistent"])
         .arg(&path)
         .output()
@@ -211,6 +217,7 @@ async fn peer_drain_mark_lasts_until_next_heartbeat() {
     let first = places[0].start_healthy(&release.path).await;
     let second = places[1].start_healthy(&release.path).await;
     let third = places[2].start_healthy(&release.path).await;
+    // The second argument is a timestamp that the peer's last heartbeat must be newer than.
     let seen = second.wait_for_peer("n1", 0).await;
     second.wait_for_peer("n3", 0).await;
     third.wait_for_peer("n1", 0).await;

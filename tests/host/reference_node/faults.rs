@@ -1,4 +1,8 @@
-//! Tests each fault mode of the reference node (the test database) by observing a real process.
+//! Tests each fault mode of the reference node (the test database) by observing a real process. A
+//! release's faults are stored in its trailer, a record appended to the binary.
+//!
+//! `node.exit` returns `Some(Ok(code))`, `Some(Err(signal))`, or `None` if the process is still
+//! running after the timeout. Signal 6 is SIGABRT, and 15 is SIGTERM.
 
 use std::net::TcpListener;
 use std::time::Duration;

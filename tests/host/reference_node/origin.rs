@@ -1,5 +1,5 @@
-//! Tests that each mode of the faulty download origin behaves as documented, using a plain TCP
-//! client.
+//! Tests the faulty download origin, a web server for tests that serves files in various broken
+//! ways. Each mode must behave as documented when a plain TCP client reads from it.
 
 use std::time::Duration;
 
