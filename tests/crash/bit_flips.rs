@@ -1,5 +1,6 @@
-//! Flips one bit in a host's staged binary, backup or ledger. A corrupt binary must never be
-//! installed, and a file that can be downloaded or rebuilt must be repaired.
+//! Flips one bit in a host's staged binary, its backup of the previous binary, or its ledger (the
+//! durable record of its progress). A corrupt binary must never be installed, and a file that can
+//! be downloaded or rebuilt must be repaired.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -20,8 +20,11 @@ use crate::tally::Tally;
 /// The file to corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Victim {
+    /// The host's durable record of its progress.
     Ledger,
+    /// The member's identity file, `member.json`.
     Identity,
+    /// The newest Raft snapshot.
     Image,
     /// The write-ahead log of the store.
     Wal,

@@ -51,8 +51,8 @@ impl Drop for Tmpfs {
 fn update_on_full_disk_is_atomic_and_resumes() {
     let mut tally = Tally::new("full-disk");
     let file = release("new").len().div_ceil(STEP) * STEP;
-    // An update needs space for five binaries (installed, origin, staged, backup, prepared) and a
-    // ledger.
+    // An update needs space for five binaries (installed, origin, staged, backup, prepared) and the
+    // host's progress record.
     for bytes in (2 * file..7 * file).step_by(STEP) {
         match run_case(bytes) {
             Ok(None) => return,
@@ -63,6 +63,7 @@ fn update_on_full_disk_is_atomic_and_resumes() {
     tally.finish();
 }
 
+/// Returns the outcome of the first attempt, or `None` if this process may not mount.
 fn run_case(bytes: usize) -> Result<Option<String>, String> {
     let root = tempfile::tempdir().unwrap();
     // Start with a large disk so that the setup succeeds, and shrink it afterwards.

@@ -1,6 +1,5 @@
-//! Runs the file operations of an update or rollback on one host, without a cluster. They follow
-//! the executor's order and make its checks, so tests can interrupt them anywhere and run them
-//! again.
+//! Runs the file operations of an update or rollback on one host, without a cluster. They have the
+//! same order and checks as in the daemon, so tests can interrupt them anywhere and run them again.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -19,7 +18,8 @@ use aegis_updates_host::ledger_file::LedgerFile;
 use aegis_updates_host::lock::ExecutorLock;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-/// The probe process of a killed run may hold the lock briefly.
+/// How long to wait for the host's lock. A trial run of the new binary (the probe) may hold it
+/// briefly after its parent was killed.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 const ATTRIBUTE: &str = "user.origin";
 const MODE: u32 = 0o750;
@@ -85,7 +85,7 @@ impl HostFiles {
     }
 
     /// Returns `"old"` or `"new"` if the installed file is exactly that release with its original
-    /// metadata, and an I9 violation otherwise.
+    /// metadata (invariant I9), and an error otherwise.
     pub fn check_installed(&self, baseline: &Baseline) -> Result<&'static str, String> {
         let found = file_state(&self.install_path());
         let expected = |digest| FileState {
@@ -129,7 +129,8 @@ impl HostFiles {
         self.write_ledger()
     }
 
-    /// Writes the ledger, as the daemon does before and after its actions.
+    /// Writes the ledger (the host's durable progress record), as the daemon does before and after
+    /// its actions.
     fn write_ledger(&self) -> Result<(), String> {
         let file = LedgerFile::new(&self.dir("ledger"), &self.dir("supervisor"));
         let mut ledger = file.load(&"n1".parse().unwrap()).map_err(format_error)?;

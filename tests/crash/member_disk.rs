@@ -33,7 +33,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 enum Kind {
     /// The file system itself is full.
     Full,
-    /// The underlying device is full, so syncs fail and then falsely succeed.
+    /// The underlying device is full, so a sync fails and later ones falsely report success.
     Lies,
 }
 
@@ -244,7 +244,7 @@ impl Disk {
         );
     }
 
-    /// Allocates all free space except `left` bytes.
+    /// Allocates all free space except `free_bytes`.
     fn fill(&self, left: u64) {
         let ballast = fs::File::create(self.room.join("ballast")).unwrap();
         let none = rustix::fs::FallocateFlags::empty();

@@ -19,7 +19,7 @@ use crate::tally::Tally;
 const CHILD: &str = "SWEEP_CHILD";
 
 /// The system calls that modify files or make changes durable. Each entry groups the variants of
-/// one call.
+/// one call. A `?` tells `strace` that the call may not exist on this architecture.
 const CALLS: [&str; 12] = [
     "rename,?renameat,renameat2",
     "fsync",

@@ -1,5 +1,6 @@
-//! Counts the runs, faults, outcomes and violations of a sweep, and prints them as the summary line
-//! that `cargo xtask suites` reads.
+//! Counts the runs, faults, outcomes and violations of a sweep (a test that injects a fault at each
+//! possible point in turn). Prints them as the summary line, starting with `net`, that `cargo xtask
+//! suites` reads.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,6 +12,7 @@ pub struct Tally {
     began: Instant,
     runs: usize,
     faults: BTreeMap<String, usize>,
+    /// The number of runs with each outcome.
     covered: BTreeMap<String, usize>,
     violations: Vec<String>,
 }

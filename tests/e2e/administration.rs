@@ -1,5 +1,8 @@
-//! Tests cluster administration: concurrent rolls in two scopes, restoring a cluster-state backup
-//! into a new cluster, and replacing an administrator.
+//! Tests cluster administration: concurrent rolls (rolling updates) in two scopes (named groups of
+//! nodes), restoring a cluster-state backup into a new cluster, and replacing an administrator.
+//!
+//! The CLI exits with 2 for malformed input, 3 for a rejected request and 4 for missing
+//! authorization.
 
 use std::fs;
 use std::path::Path;
@@ -53,6 +56,8 @@ async fn two_scopes_roll_at_once_and_share_the_budget() {
     .await;
     let mut journal = Journal::new(cluster.api.clone());
     journal.fetch_new().await.unwrap();
+    // A node holds a slot of the cluster's disruption budget from its first grant (the leader's
+    // permission to update it) until `SlotFreed`.
     let (mut out, mut most, mut done) = (0, 0, 0);
     for record in &journal.records {
         match &record.fact {

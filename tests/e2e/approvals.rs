@@ -1,5 +1,8 @@
-//! Tests plan approvals in a scope with named approvers (a managed quorum), and cache reads on a
-//! member without a quorum.
+//! Tests plan approvals in a scope (a named group of nodes) that has named approvers. The API calls
+//! such a scope a `ManagedQuorum`, and reports its nodes as `LegacyOnly` on the old release and
+//! `TargetOnly` on the new one.
+//!
+//! Also tests cache reads on a member that has no Raft quorum.
 
 use std::path::Path;
 use std::process::Output;
@@ -130,6 +133,7 @@ async fn propose_plan(cluster: &Cluster) -> Release {
     std::fs::write(&dora, run_cli(cluster, "n1", &created).await.stdout).unwrap();
     let as_dora = ["--token-file", dora.to_str().unwrap()];
     let rolled = run_cli(cluster, "n3", &[&as_dora, &roll[..]].concat()).await;
+    // Exit code 13: the plan has not started.
     assert_eq!(rolled.status.code(), Some(13), "{rolled:?}");
     release
 }

@@ -1,6 +1,6 @@
-//! Tests the checks and hooks in a host's configuration. A failing check rolls the release back, a
-//! check without a result blocks the roll, and hooks run when a node is drained and when it returns
-//! to rotation.
+//! Tests the checks and hooks in a host's configuration during a roll (a rolling update). A failing
+//! check rolls the release back, and a check without a result blocks the roll. Hooks run when a
+//! node is drained and when it returns to rotation. A named hook runs only if the plan selects it.
 
 use std::fs;
 use std::path::Path;
@@ -15,11 +15,13 @@ use serde_json::json;
 
 use crate::signed_releases::{summary, versions};
 
-/// A hook that appends one line per call to the file `heard` in the cluster's directory.
+/// A hook that appends one line per call to the file `heard`. The test substitutes the event for
+/// `WHAT` and the cluster's directory for `DIRECTORY`.
 const HOOK: &str = r#"["/bin/sh", "-c", "echo $NODE WHAT >> DIRECTORY/heard"]"#;
 
-/// Longer than the soak plus the health grace period, after which a failing check would have rolled
-/// the node back.
+/// How long the roll must stay blocked. Longer than the soak (the observation period after an
+/// update) plus the health grace period, after which a failing check would have rolled the node
+/// back.
 const MIN_BLOCKED_MS: u64 = 6_000;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,12 +62,14 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
     fs::write(&complaint, "orders fail\n").unwrap();
     let refused = roll(&cluster, "1.1.0", &[]).await;
     let stdout = String::from_utf8_lossy(&refused.stdout);
+    // Exit code 11: the update was rolled back.
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
     assert!(
         stdout.contains("smoke") && stdout.contains("orders fail"),
         "{stdout}"
     );
     stage::wait_all_healthy(&cluster, &observer).await;
+    // One node was drained twice: for its update and for its rollback.
     assert_eq!(["left", "prepares", "is back"].map(times), [2, 0, 2]);
 
     write_query_response(&response_file, &[]);

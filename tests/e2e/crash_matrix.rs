@@ -133,6 +133,7 @@ fn check_databases(
     if !allowed.contains(&starts) {
         return Err(format!("{starts} starts, not {allowed:?}"));
     }
+    // `u64::MAX` selects the latest health sample.
     let version = match record.health_at(node, u64::MAX) {
         Some(Health::Healthy { version }) => version.clone(),
         other => return Err(format!("the database is {other:?}")),

@@ -1,4 +1,5 @@
-//! Tests that killing daemons and supervisors affects neither the databases nor their clients.
+//! Tests that killing daemons and supervisors affects neither the databases nor their clients. A
+//! supervisor is the separate aegis-updates process that runs a host's database.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -138,6 +139,7 @@ async fn traffic_continues_while_all_daemons_are_down() {
     assert!(rate >= RATE_MIN_PER_S, "only {rate:.0} requests a second");
     let record = observer.finish().await;
     assert_eq!(record.processes.len(), 3, "{:#?}", record.processes);
+    // The only events are the three backends entering rotation at the start.
     assert!(balancer.events().len() == 3, "{:#?}", balancer.events());
 }
 

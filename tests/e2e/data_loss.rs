@@ -1,4 +1,9 @@
-//! The data checks against releases of the reference node that lose data in different ways.
+//! Tests the data checks, which compare a database's contents before and after a release starts.
+//! They run in a rehearsal (a trial start on a copy of the data), after the real restart, and
+//! before a rollback.
+//!
+//! The releases are builds of the reference node, a small test database, that lose data in
+//! different ways. Other tests share `assert_output` and the exit codes.
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,6 +20,7 @@ use serde_json::json;
 
 const DOCUMENTS: &str = "a\nb\nc\n";
 
+/// Starts a cluster in which every database holds `DOCUMENTS`.
 async fn cluster() -> Cluster {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
@@ -39,7 +45,8 @@ fn contents(cluster: &Cluster) -> Vec<String> {
         .collect()
 }
 
-/// Runs `verb` with a release that has this fault. Each call needs a new version.
+/// Publishes a release that has this fault, and runs the CLI subcommand `verb` on it. Each call
+/// needs a new version.
 async fn release(
     cluster: &Cluster,
     verb: &[&str],
@@ -70,6 +77,7 @@ pub fn assert_output(output: &Output, code: i32, phrases: &[&str]) {
     }
 }
 
+// Exit codes of the CLI.
 pub const FAILED: i32 = 10;
 pub const ROLLED_BACK: i32 = 11;
 pub const NEEDS_OPERATOR: i32 = 13;

@@ -76,6 +76,7 @@ async fn rollback_restores_data_directory_copy() {
     // is rolled back automatically.
     let (url, release) = publish_format_change(&cluster, "1.1.0").await;
     let refused = roll(&cluster, "1.0.5", &url, &release.sha256, BACK_UP_DATA).await;
+    // Exit code 11: the update was rolled back.
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
     stage::wait_all_healthy(&cluster, &observer).await;
     assert!(has_key(&cluster, 0, "before").await && has_key(&cluster, 2, "before").await);
@@ -132,6 +133,7 @@ fn set_restore_hook(cluster: &Cluster, script: &str) {
 async fn rollback_restores_database_backups_after_irreversible_release() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
+    // Asserts that the output contains `what`, and returns whether the command succeeded.
     let run_expecting = async |words: &[&str], what: &str| {
         let output = run_cli(&cluster, "n1", words).await;
         let printed = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
@@ -142,6 +144,7 @@ async fn rollback_restores_database_backups_after_irreversible_release() {
     let restore = ["--yes", "rollback", "--restore"];
     write(&cluster, "before").await;
     let (url, release) = publish_format_change(&cluster, "1.1.0").await;
+    // `--snapshot` takes database backups first. `--canary 2` pauses the plan after two nodes.
     let flags = ["--irreversible", "--snapshot", "--canary", "2"];
     roll(&cluster, "1.1.0", &url, &release.sha256, &flags).await;
     write(&cluster, "after").await;

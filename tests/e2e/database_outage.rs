@@ -1,5 +1,9 @@
-//! Tests a roll during which two of three databases crash repeatedly while all daemons stay up.
-//! This counts as a loss of quorum only if it outlasts the grace period.
+//! Tests a roll (a rolling update) during which two of three databases crash repeatedly while all
+//! daemons stay up. The crashes start while the second node is soaking (under observation after its
+//! update).
+//!
+//! The plan treats this as a loss of the databases' quorum, and rolls back, only if it outlasts the
+//! grace period.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -29,6 +33,7 @@ async fn long_outage_of_two_databases_rolls_back() {
     let dying = [order.updated.clone(), order.last.clone()];
     let first_kill = Instant::now();
     let mut killed = BTreeSet::new();
+    // The condition is never true, so this keeps killing until the other branch completes.
     let keep_killing = wait_until(2 * WAIT_TIMEOUT, "the loss is found", || {
         kill_new(&observer, &dying, &mut killed);
         ready(false)

@@ -1,5 +1,5 @@
-//! Tests that a host's disk and memory use stay flat over a hundred rolls, provided that the
-//! journal is exported and pruned regularly.
+//! Tests that a host's disk and memory use stay flat over a hundred rolls (rolling updates),
+//! provided that the journal (the cluster's audit log) is exported and pruned regularly.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,8 +17,8 @@ const ROLLS: usize = 100;
 /// Every third roll uses a new release. The others alternate between two known releases.
 const NEW_EVERY: usize = 3;
 const MIB: u64 = 1 << 20;
-/// A host keeps the four newest binaries that ran, two staged ones, and three of each kind that its
-/// ledger refers to.
+/// The most binaries that a host may retain: the four newest that ran, two staged ones, and three
+/// of each of those kinds that its ledger (its durable progress record) refers to.
 const BINARIES_MAX: usize = 12;
 
 fn disk_usage(path: &Path) -> u64 {

@@ -1,6 +1,6 @@
-//! Tests each failure class by following the runbook for a failed rollout. The plan reports the
-//! class, rolls back automatically or on an operator's command, and leaves its scope idle on the
-//! old release.
+//! Tests each failure class (the machine-readable cause of a failed plan) by following the runbook
+//! for a failed rollout. The plan reports the class, rolls back automatically or on an operator's
+//! command, and leaves its nodes on the old release.
 //!
 //! `quorum_lost` is covered in `quorum_loss`, and `release_revoked` in `signed_releases`. No
 //! rollout ends with `partition_required`, which is the class of a node that is partitioned during
@@ -33,7 +33,7 @@ use crate::rounds::fault_cluster::TIMINGS;
 
 /// Embedded in the adapter's URLs, some of which fail. It must never be leaked.
 const PASSWORD: &str = "correct-horse-battery-staple";
-/// Files at the origin that stand in for the database's endpoints.
+/// Files at the origin (the test's web server) that stand in for the database's endpoints.
 const ROUTES: [&str; 3] = ["drain", "flush", "undrain"];
 
 /// How a test case makes its plan fail.
@@ -43,7 +43,9 @@ enum Cause {
     Release(&'static str),
     /// This endpoint of the database returns 404.
     Route(&'static str),
+    /// The plan's digest does not match the download.
     OtherBytes,
+    /// One host has no space to stage the release.
     NoRoom,
     /// The new binary next to the installed one is deleted while the node drains.
     FileRemoved,
@@ -231,8 +233,9 @@ async fn each_failure_class_is_reported_and_rolled_back() {
     assert_eq!(access_control::check(&tape), Vec::<String>::new());
 }
 
-/// One daemon is killed before its node is drained, so the other hosts wait until the permit times
-/// out and stop no database.
+/// One daemon is killed before its node is drained. In a hard fork, no host gets a restart permit
+/// (the cluster's permission to stop its database) until all nodes are drained. The other hosts
+/// therefore time out without stopping a database.
 #[tokio::test(flavor = "multi_thread")]
 async fn hard_fork_fails_if_a_host_is_unreachable() {
     let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;

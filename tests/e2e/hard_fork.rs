@@ -69,6 +69,7 @@ async fn old_and_new_versions_never_overlap() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let delegate = ["--in-flight", "delegate"];
+    // The Aegis adapter cannot hand sessions over to the new release, so this plan is rejected.
     let refused = roll(&cluster, Recipe::healthy("1.1.0"), &delegate).await;
     let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(stderr.contains("adapter_cannot"), "{stderr}");
@@ -86,6 +87,7 @@ async fn old_and_new_versions_never_overlap() {
         ..Recipe::faulty("1.2.0", "never-healthy")
     };
     let refused = roll(&cluster, bad, &[]).await;
+    // Exit code 11: the update was rolled back.
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
     stage::wait_all_healthy(&cluster, &observer).await;
 
@@ -99,6 +101,7 @@ async fn old_and_new_versions_never_overlap() {
         together.is_empty(),
         "{together:?} of {concurrent_versions:?}"
     );
+    // At least the old version, the new version, and no version while all were stopped.
     assert!(concurrent_versions.len() >= 3, "{concurrent_versions:?}");
 }
 
@@ -137,7 +140,8 @@ async fn rebooted_host_waits_until_all_old_databases_stop() {
     let is_down = async || request("GET", &address, "/health", None).await.is_err();
     wait_until(WAIT_TIMEOUT, "n2 has stopped", is_down).await;
     reboot(&mut cluster, "n2").await;
-    // Try to start the binary, as systemd or PM2 would.
+    // Try to start the binary, as systemd or PM2 would. It must not be executable while an old
+    // database still runs.
     let started = std::process::Command::new(cluster.hosts[1].install_path())
         .arg("--help")
         .output();

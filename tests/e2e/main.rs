@@ -7,7 +7,7 @@
 //! database whose releases can be built with faults. Releases are served by the origin, a local web
 //! server.
 //!
-//! `stage` has the helpers that most tests share.
+//! The testbed's `stage` module has the helpers that most tests share.
 
 mod signed_repository;
 

@@ -1,5 +1,7 @@
 //! Tests operations that involve no new release: draining a node for host maintenance, and
 //! restarting the databases with new settings.
+//!
+//! The CLI exits with 3 if a check returns "no", and with 11 if the plan was rolled back.
 
 use std::fs;
 use std::io::Write as _;

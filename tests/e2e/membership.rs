@@ -216,6 +216,7 @@ async fn cluster_recovers_from_single_survivor() {
     }
     wait_for_voters(&cluster, 3).await;
     let seen = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+    // The incarnation starts at 1, and each recovery increments it.
     assert_eq!(seen["incarnation"], 2);
 }
 
@@ -248,7 +249,8 @@ async fn cluster_replace_swaps_the_leader_for_a_new_member() {
     assert_eq!(role(&leader), None);
 }
 
-/// Only tokens have expired after 400 days, and a host can create new ones.
+/// After 400 days the API token has expired, but the members still form a quorum and can create
+/// join tokens.
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_restarts_after_400_days() {
     if !Path::new(FAKETIME).exists() {

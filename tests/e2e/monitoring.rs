@@ -92,6 +92,7 @@ async fn every_dashboard_panel_has_data_after_rollback() {
         &[&roll[..], &soon, &FAST_ROLL_FLAGS].concat(),
     )
     .await;
+    // Exit code 11: the update was rolled back.
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
 
     for query in [

@@ -104,6 +104,7 @@ async fn each_event_is_delivered_once_across_leader_changes() {
         };
         deliveries().into_iter().rfind(is_it)
     };
+    // `false` finds a rejected delivery of `plan_completed`, and `true` an accepted one.
     let refused = wait_for(WAIT_TIMEOUT, "its end is sent", async || end(false)).await;
     cluster
         .host_mut(&refused.path)

@@ -26,6 +26,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(150);
 enum Kind {
     /// A read that the member serves from its own state.
     Local,
+    /// A linearizable read, which needs a quorum.
     Read,
     Write,
     /// An operation that may take longer than a write while there is a quorum.

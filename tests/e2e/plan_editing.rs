@@ -1,5 +1,7 @@
-//! Tests the commands that correct a plan: `plan edit`, `plan supersede`, and cutover and rollback
-//! by scope name.
+//! Tests the commands that correct a plan: `plan edit` and `plan supersede`. Also tests `scope
+//! cutover` and `scope rollback`, which update and roll back a scope (a named group of nodes).
+//!
+//! Exit code 3 means that the request was rejected.
 
 use std::time::Duration;
 

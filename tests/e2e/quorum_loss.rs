@@ -139,6 +139,7 @@ async fn run_outage(mode: StopMode, outage: Outage) {
     if outage == Outage::Longer {
         let path = format!("/plans/{}", roll.plan);
         let shown = cluster.api.get(&path, WAIT_TIMEOUT).await.unwrap();
+        // `turned_for` is the API's name for the cause of a rollback.
         assert_eq!(shown["plan"]["turned_for"], "quorum_lost");
     }
     starts(&observer, roll.from_ms, &order, outage);

@@ -1,5 +1,6 @@
-//! Tests releases that are distributed as archives with a checksum file, repository archives, and
-//! fetching a release from other members.
+//! Tests how releases reach the hosts: as an archive with a checksum file, as an archive of a
+//! signed repository, and from other members. Also tests a release that is a whole directory. The
+//! origin is the test's web server.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -62,6 +62,8 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
     cluster.host_mut(&restored).unwrap().stop().await.unwrap();
     copy(&data, &backup);
     cluster.start_daemon(&restored).unwrap();
+    // With the second follower stopped, this write needs the acknowledgement of the member whose
+    // backup is then restored.
     cluster.host_mut(&second).unwrap().stop().await.unwrap();
     let acknowledged = create_join_token(&cluster, "kept").await;
     cluster.host_mut(&restored).unwrap().stop().await.unwrap();

@@ -1,5 +1,9 @@
-//! Tests safeguards of a roll through the CLI: approval by an external program, database backups,
-//! and the point of no return of an irreversible release.
+//! Tests safeguards of a roll (a rolling update) through the CLI: approval by an external program,
+//! database backups (`--snapshot`), and irreversible releases. An irreversible plan passes its
+//! point of no return when the first database may restart, and then rejects an ordinary rollback.
+//!
+//! Exit code 3 means that the request was rejected, and 13 that the plan is paused or has not
+//! started.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -104,8 +108,10 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let backups = |host: usize| cluster.hosts[host].database_dir().join("backups");
+    // A file in place of n3's backup directory makes its database backup fail.
     fs::write(backups(2), "in the way").unwrap();
     let bad = published(&cluster, "1.1.0", "never-healthy").await;
+    // The preview must warn about a world-writable configuration file.
     let open = fs::Permissions::from_mode(0o666);
     fs::set_permissions(cluster.hosts[1].config_path(), open).unwrap();
     let output = run_expecting(&cluster, 0, &format!("plan preview {bad}")).await;

@@ -1,5 +1,5 @@
-//! Helpers for tests that interrupt a roll of all nodes. They start the roll, follow its journal
-//! facts, and check which release runs at the end.
+//! Helpers for tests that interrupt a roll (a rolling update) of all nodes. They start the roll,
+//! follow its facts (the events in the cluster's journal), and check which release runs at the end.
 
 use std::time::Duration;
 
@@ -41,7 +41,9 @@ pub struct Roll {
     pub old: Release,
     pub new: Release,
     pub journal: Journal,
+    /// The time just before the plan was created.
     pub from_ms: u64,
+    /// The number of journal records that precede the plan.
     begin: usize,
     api: Api,
 }
@@ -69,6 +71,7 @@ impl Roll {
         }
     }
 
+    /// Waits for a matching fact since the plan's start, and panics on a timeout.
     pub async fn until(&mut self, what: &str, is: impl Fn(&Fact) -> bool) -> Record {
         self.within(WAIT_TIMEOUT, what, is).await
     }
@@ -158,6 +161,7 @@ pub async fn assert_all_run(cluster: &Cluster, observer: &Observer, release: &Re
         })
         .await;
         assert_eq!(digest, release.sha256, "{name} runs another file");
+        // `u64::MAX` selects the latest health sample.
         let health = observer.observations().health_at(&name, u64::MAX).cloned();
         let version = release.version.clone();
         assert_eq!(health, Some(Health::Healthy { version }), "{name}");

@@ -1,5 +1,6 @@
-//! Tests signed releases through the CLI: rolling by version alone, revocation, update windows, and
-//! forgery by an attacker who controls the web server or a cluster host.
+//! Tests signed releases through the CLI: rolling (updating the cluster) by version alone,
+//! revocation, update windows, and forgery by an attacker who controls a cluster host. The origin
+//! is the test's web server.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_testbed::cluster::Cluster;
@@ -29,6 +30,7 @@ pub async fn trust_repository(
     .await
 }
 
+/// Runs `roll` on a host, and returns whether it succeeded and its output.
 async fn roll(cluster: &Cluster, on: &str, what: &[&str]) -> (bool, String) {
     let words = [&["--yes", "roll"], what, &FAST_ROLL_FLAGS[..]].concat();
     let done = run_cli(cluster, on, &words).await;
@@ -63,6 +65,7 @@ async fn signed_release_rolls_by_version_and_can_be_revoked() {
     let size = std::fs::metadata(&signed).unwrap().len();
     let sent = origin.sent() - before;
     println!("the origin sent {sent} bytes for a release of {size} on three hosts");
+    // The hosts share the release, so the origin sends less than 1.1 copies.
     assert!(sent * 10 < size * 11, "{sent} of {size}");
     assert_eq!(versions(&summary(&cluster).await), ["1.1.0"; 3]);
 
@@ -120,8 +123,8 @@ async fn signed_release_rolls_by_version_and_can_be_revoked() {
     check_scope_rollback_policies(&cluster, &signer).await;
 }
 
-/// Revokes a release that two scopes run. One rolls back automatically, and the other stays failed
-/// until an operator rolls it back.
+/// Revokes a release that two scopes (named groups of nodes) run. One rolls back automatically, and
+/// the other stays failed until an operator rolls it back.
 async fn check_scope_rollback_policies(cluster: &Cluster, signer: &SignedRepository<'_>) {
     for (name, nodes, rollback) in [("shop", "n1", "automatic"), ("bank", "n2,n3", "manual")] {
         let set = [
@@ -153,6 +156,7 @@ async fn check_scope_rollback_policies(cluster: &Cluster, signer: &SignedReposit
         })
         .await;
     };
+    // `target_only` means that a scope runs the new release, and `legacy_only` the previous one.
     let [stays, left] =
         ["target_only", "legacy_only"].map(|runs| json!([runs, "idle", "release_revoked"]));
     scope_states(json!([stays, left])).await;
@@ -206,6 +210,7 @@ async fn release_is_prefetched_before_its_activation_time() {
         &["policy", "evaluate", "1.1.0", "-o", "name"],
     )
     .await;
+    // Here and below, exit code 3 means that the check returned "no".
     assert_eq!(
         (evaluated.status.code(), &evaluated.stdout[..]),
         (Some(3), &b"defer\n"[..])

@@ -47,6 +47,7 @@ impl<'a> SignedRepository<'a> {
         run_cli_ok(self.cluster, "n1", &[&["release"], arguments].concat()).await;
     }
 
+    /// Builds a healthy release and adds it to the repository. Returns the path of its binary.
     pub async fn sign(&self, version: &str) -> PathBuf {
         self.sign_with(version, &[]).await
     }
@@ -69,6 +70,7 @@ impl<'a> SignedRepository<'a> {
             .await;
     }
 
+    /// Returns the path of the repository's first root metadata file.
     pub fn root(&self) -> String {
         format!("{}/metadata/1.root.json", self.path())
     }

@@ -56,6 +56,7 @@ async fn start_approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) 
     )
     .await;
     let slowly = ["--soak", "60s", "--detach", "--token-file", &alices];
+    // Exit code 13: the plan has not started.
     assert_eq!(
         roll(cluster, &Recipe::healthy("1.1.0"), &slowly).await,
         Some(13)

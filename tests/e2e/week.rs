@@ -1,6 +1,7 @@
-//! A scripted week of operations through the CLI, behind HAProxy and under writes: a hold, host
-//! maintenance, good and bad releases, a restart and an update window. No request may fail, and the
-//! journal and the notifications must report what happened.
+//! A scripted week of operations through the CLI, behind HAProxy and under writes: a hold (a
+//! temporary ban on updates), host maintenance, rolls (rolling updates) of good and bad releases,
+//! database and daemon restarts, and an update window. No request may fail, and the journal and the
+//! notifications must report what happened.
 
 use std::fs;
 use std::path::Path;
@@ -32,11 +33,13 @@ const AGENT_CHECK_INTERVAL: Millis = Millis(250);
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(600);
 const MINUTE_MS: u64 = 60_000;
 
+// Exit codes of the CLI.
 const DONE: i32 = 0;
 const REFUSED: i32 = 3;
 const ROLLED_BACK: i32 = 11;
 const NEEDS_OPERATOR: i32 = 13;
 
+/// The expected notifications, in order.
 const MESSAGES: [&str; 15] = [
     "the drain of n2 (p-1) started",
     "the drain of n2 (p-1) completed",

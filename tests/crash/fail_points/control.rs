@@ -82,8 +82,8 @@ pub async fn wait_for_crash(host: &mut Host, label: &str, timeout: Duration) -> 
     Err(format!("at {label}: {why}"))
 }
 
-/// Checks that the installed file has one of the `allowed` digests and its original mode (I9).
-/// Returns the digest.
+/// Checks that the installed file has one of the `allowed` digests and its original mode (invariant
+/// I9). Returns the digest.
 pub fn check_installed(host: &Host, allowed: &[&str]) -> Result<String, String> {
     let path = host.install_path();
     let digest = digest_of(&path);
@@ -98,8 +98,8 @@ pub fn check_installed(host: &Host, allowed: &[&str]) -> Result<String, String> 
     }
 }
 
-/// Waits until all members report the same applied index and the same state (I14). A member does
-/// not read the two atomically, so only a lasting difference is a failure.
+/// Waits until all members report the same applied index and the same state (invariant I14). A
+/// member does not read the two atomically, so only a lasting difference is a failure.
 pub async fn wait_until_members_agree(cluster: &Cluster) {
     let mut last_printed = Vec::new();
     wait_for(WAIT_TIMEOUT, "the members agree", async || {
@@ -120,7 +120,8 @@ pub async fn wait_until_members_agree(cluster: &Cluster) {
     .await;
 }
 
-/// Extracts the fields to compare. The chain hash in the journal's head covers all earlier facts.
+/// Extracts the fields to compare. `asked` describes the responding member, and `run_ms` is the
+/// replicated clock. `journal` holds a hash that covers all earlier journal entries.
 fn state_of(body: &Value) -> Option<Vec<Value>> {
     let parts = [
         "/asked/applied",

@@ -1,4 +1,6 @@
-//! Lists every fail point in the source, with the scenario in which a process reaches it.
+//! Lists every fail point (a labelled place at which a test build can kill itself) in the source,
+//! with the scenario in which a process reaches it. In the labels, `image` is a Raft snapshot and
+//! `ledger` is the host's durable record of its progress.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,11 +12,11 @@ pub enum Scenario {
     /// An update of the host's own node. The daemon dies when it reaches the fail point for the nth
     /// time.
     Roll(u32),
-    /// A leadership handoff, because a roll has reached the leader's node.
+    /// A leadership transfer, because a rolling update has reached the leader's node.
     Handoff,
     /// A restart of an existing member's daemon.
     Restart,
-    /// `cluster init`.
+    /// `cluster init`, which dies when it reaches the fail point for the nth time.
     Init(u32),
     /// The first `serve` of a new cluster.
     FirstServe,
@@ -122,7 +124,8 @@ const DEFAULT_LABELS: [&str; 11] = [
     "joining.after",
 ];
 
-/// Returns the fail points that `LABELS` selects and whose scenario matches the predicate.
+/// Returns the fail points that the environment variable `LABELS` selects and whose scenario
+/// matches the predicate.
 pub fn selected_labels(
     matches_scenario: impl Fn(Scenario) -> bool,
 ) -> Vec<(&'static str, Scenario)> {

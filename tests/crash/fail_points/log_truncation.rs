@@ -1,5 +1,6 @@
-//! Crashes a former leader at each fail point of log truncation. It restarts with uncommitted
-//! entries that no other member has, and must discard them.
+//! Crashes a former leader at each fail point (a labelled place at which it kills itself) of Raft
+//! log truncation. It restarts with uncommitted entries that no other member has, and must discard
+//! them.
 
 use std::time::Duration;
 
@@ -61,6 +62,7 @@ async fn run_case(cluster: &mut Cluster, label: &str, number: usize) -> Result<(
             .await
     });
     // No other member can acknowledge the write, so it times out or reports an unknown outcome.
+    // Success would violate invariant I22: nothing is accepted without a quorum.
     let response = tokio::time::timeout(Duration::from_secs(1), lost).await;
     if let Ok(Ok(Ok(response))) = response {
         assert!(

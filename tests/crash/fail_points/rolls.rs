@@ -1,5 +1,6 @@
-//! Crashes a daemon at each fail point that it reaches during a node's update. After a restart of
-//! the daemon, the plan must complete.
+//! Crashes a daemon at each fail point (a labelled place at which it kills itself) that it reaches
+//! during a node's update. After a restart of the daemon, the plan must complete in time (invariant
+//! I11).
 
 use std::time::Duration;
 
@@ -125,7 +126,8 @@ async fn run_case(
     Ok(to)
 }
 
-/// Checks that every database process of the updated node ran the old or the new binary (I5).
+/// Checks that every database process of the updated node ran the old or the new binary (invariant
+/// I5).
 fn check_binaries(observer: &Observer, allowed: &[&str], rolled: &str) -> Result<(), String> {
     let record = observer.observations();
     let unknown = record.processes.iter().find(|process| {
@@ -138,8 +140,9 @@ fn check_binaries(observer: &Observer, allowed: &[&str], rolled: &str) -> Result
     }
 }
 
-/// Returns the node to update and the node whose daemon crashes. Cases alternate between a follower
-/// and the leader.
+/// Returns the node to update and the node whose daemon crashes. They are the same, and alternate
+/// between a follower and the leader. In `Handoff`, the leader's node is updated and a follower
+/// crashes during the leadership transfer.
 async fn choose_nodes(cluster: &Cluster, scenario: Scenario, number: usize) -> (String, String) {
     let leader = helpers::leader(cluster).await;
     let names = cluster.names();

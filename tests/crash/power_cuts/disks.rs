@@ -22,6 +22,7 @@ fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))"
 /// The disks mounted over the hosts' directories. Dropping this unmounts them, so drop it before
 /// the cluster.
 pub struct Disks {
+    /// The image file and the mount point of each disk.
     mounted: Vec<(PathBuf, PathBuf)>,
 }
 

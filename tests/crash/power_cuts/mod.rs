@@ -1,8 +1,13 @@
-//! Cuts the power of one host, or of all hosts, in the middle of a roll.
+//! Cuts the power of one host, or of all hosts, in the middle of a rolling update.
 //!
-//! Afterwards, every acknowledged write must exist (I12), no member's term may have regressed
-//! (I15), the installed file must be the complete old or new binary (I9), and the plan must end
-//! (I11). `CUTS=n` sets the number of cuts, and every fifth affects all hosts.
+//! Afterwards, four invariants must hold:
+//! - I12: every acknowledged write exists.
+//! - I15: no member's Raft term has regressed.
+//! - I9: the installed file is the complete old or new binary.
+//! - I11: the plan ends or pauses.
+//!
+//! `CUTS=n` sets the number of cuts, and every fifth affects all hosts. `SEED=n` seeds their timing
+//! and targets.
 
 pub mod disks;
 
@@ -194,6 +199,7 @@ async fn check_writes_survived(
     }
 }
 
+/// Returns each member's Raft term, or 0 if the member does not respond.
 async fn terms(cluster: &Cluster) -> Vec<u64> {
     let mut terms = Vec::new();
     for host in &cluster.hosts {

@@ -1,5 +1,6 @@
-//! Checks for hard forks: the old and new releases never serve or run at the same time, and every
-//! session is either handed over or explicitly aborted.
+//! Checks for hard forks, in which all databases stop before any starts the new release. The old
+//! and new releases must never serve or run at the same time. Every session must be either
+//! delegated (handed over to the new release) or explicitly aborted.
 
 use std::collections::BTreeMap;
 
@@ -46,6 +47,7 @@ pub fn session_outcomes(
             continue;
         };
         let mut after = responses[last + 1..].iter();
+        // `session_moves` is a temporary rejection while the session is being handed over.
         match after.find(|entry| entry.code.as_deref() != Some("session_moves")) {
             Some(next) if next.read && next.work == responses[last].work => {
                 session_outcomes.delegated += 1

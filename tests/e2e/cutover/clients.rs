@@ -37,6 +37,7 @@ pub struct ResponseRecord {
     pub version: Option<String>,
     /// The value stored in the session.
     pub work: Option<u64>,
+    /// The error code of a rejected request.
     pub code: Option<String>,
 }
 

@@ -1,8 +1,10 @@
 //! Tests hard forks and their rollback while clients have work in flight. In a hard fork, all
-//! databases stop before any starts the new release.
+//! databases stop before any starts the new release. A cutover is one such switch, in either
+//! direction.
 //!
 //! Midway through each cutover, n1 is partitioned from the other members and n2 reboots. The test
-//! also follows the runbook for a partition.
+//! also follows the runbook for a partition. It checks the status of the scope `all`, which holds
+//! every node: `LegacyOnly` means that all run the old release, and `TargetOnly` the new one.
 
 mod checks;
 mod clients;
@@ -138,6 +140,7 @@ async fn start_and_partition(test_cluster: &mut FaultCluster, command: &str) {
     let mut api = test_cluster.api().clone();
     api.members.remove(0);
     let mut journal = Journal::new(api);
+    // A node's `Restarting` step begins by stopping its database.
     for name in &others {
         let stops = |fact: &Fact| enters(fact, name, Step::Restarting);
         let stops = stage::wait_for_fact(&mut journal, begin, WAIT_TIMEOUT, stops).await;
@@ -157,7 +160,8 @@ async fn start_and_partition(test_cluster: &mut FaultCluster, command: &str) {
     }
 }
 
-/// Runs one complete cutover, and returns what happened to the sessions.
+/// Runs one complete cutover, and returns what happened to the sessions. `command` is a command
+/// line from `fork_command`, or `rollback`.
 async fn cut_over(
     test_cluster: &mut FaultCluster,
     clients: &Clients,

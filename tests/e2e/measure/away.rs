@@ -27,7 +27,8 @@ use super::{TIMINGS, env_number, percentile};
 
 /// Much shorter than the durations being compared.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// How often the baseline counts connections, as if by running `ss`. A host checks about as often.
+/// How often the baseline counts connections, as if by running `ss`. The daemon checks about as
+/// often.
 const CONNECTIONS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,8 +72,8 @@ async fn away() {
     );
 }
 
-/// Returns the updater's overhead per node, sorted: the time since the previous node finished,
-/// minus the steps that wait for clients or the database.
+/// Returns the daemon's overhead per updated node, sorted. It is the time spent between nodes and
+/// in the steps that wait for neither clients nor the database.
 fn overhead_ms(journal: &Journal) -> Vec<u64> {
     let (mut all, mut own, mut since) = (Vec::new(), 0, None);
     for record in &journal.records {
@@ -80,6 +81,7 @@ fn overhead_ms(journal: &Journal) -> Vec<u64> {
             Fact::StepEntered { step, .. } => {
                 matches!(step, Step::Flushing | Step::BackingUp | Step::Swapping)
             }
+            // The host has reported the node's result, so the time until the next step is overhead.
             Fact::Answered { .. } => true,
             _ => continue,
         };

@@ -1,5 +1,9 @@
-//! Measures leader failover. The leader is killed or frozen at each update step in turn, and the
-//! result is the time until the plan has a journal fact in a later term.
+//! Measures leader failover. The leader is killed or frozen at each update step in turn. The result
+//! is the time until the journal (the cluster's audit log) records progress of the plan in a later
+//! Raft term.
+//!
+//! `N` sets the number of attempts, and `FROZEN=1` uses SIGSTOP instead of SIGKILL. In the output,
+//! `late` counts `PlanEnded` and `gated` counts `PermitRejected`.
 
 use std::time::Duration;
 
@@ -72,8 +76,8 @@ enum FailoverResult {
     },
     /// The plan ended before the leader was stopped.
     PlanEnded,
-    /// The new leader rejected the node's permit, as it must while one of three daemons is down, so
-    /// there was no progress to time.
+    /// The new leader denied the node permission to proceed, as it must while one of three daemons
+    /// is down. There was no progress to time.
     PermitRejected,
 }
 
@@ -126,6 +130,8 @@ async fn measure_once(
     }
 }
 
+/// Starts a plan for `node`. Returns it with the current term, and with a journal reader that
+/// avoids the leader.
 async fn begin(
     cluster: &Cluster,
     iteration: u64,

@@ -48,6 +48,7 @@ fn cpu_time(pid: u32) -> Duration {
     Duration::from_nanos(cpu_time.sum())
 }
 
+/// Returns a field of `/proc/PID/status`, in KiB.
 fn memory(pid: u32, what: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find(|line| line.starts_with(what)).unwrap();

@@ -1,5 +1,8 @@
 //! Measures leadership transfers under writes (`handoff`), and counts unrequested elections under
 //! load (`calm`).
+//!
+//! `N` sets the number of transfers. For `calm`, `MINUTES` sets the duration and `BUSY` the number
+//! of threads that load the CPU.
 
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ use std::thread;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_testbed::timings::Timings;
 
-/// The election timings of the `lan` profile, with short waits so that a plan records facts
+/// The election timings of the `lan` profile, with short waits so that a plan makes progress
 /// frequently.
 const TIMINGS: Timings = Timings {
     heartbeat: Millis(200),

@@ -1,5 +1,7 @@
 //! Takes screenshots of the web page in each state of a three-node cluster, for visual review. The
 //! page test of the endpoint suite takes those with a thousand nodes.
+//!
+//! `roll` returns the CLI's exit code: 11 if the update was rolled back, and 13 if the plan paused.
 
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;

@@ -83,5 +83,6 @@ async fn sharing() {
         shared.as_millis(),
         plain.as_millis()
     );
+    // The hosts share the release among themselves, so the origin sends it only once.
     assert!(sent < 1.1);
 }

@@ -15,8 +15,8 @@ use super::network::Network;
 use super::reachability::is_dropped;
 use crate::rounds::fault_cluster::FaultCluster;
 
-/// Longer than the longest election and a permit's lease, but shorter than the quorum-loss grace
-/// period.
+/// Longer than the longest election and than the validity of a permit to drain or restart a node.
+/// Shorter than the quorum-loss grace period, after which the plan would roll back.
 const PARTITION_DURATION: Duration = Duration::from_millis(4_000);
 
 /// A partition of a three-host cluster.
@@ -48,8 +48,9 @@ impl Cut {
         matches!(self, Self::Off | Self::Minority)
     }
 
-    /// Applies the partition, waits, and heals it. Fails if the partition did not have its expected
-    /// effect.
+    /// Applies the partition, waits, and heals it. Returns the fault's trace entry, which names the
+    /// daemons and databases that it made unavailable. Fails if the partition did not have its
+    /// expected effect.
     pub async fn inject(
         self,
         ground: &FaultCluster,

@@ -1,9 +1,10 @@
-//! Tests rolls under network partitions that drop packets.
+//! Tests rolling updates under network partitions that drop packets.
 //!
 //! Each host runs in its own network namespace, connected by a bridge. The observer, the clients
-//! and the origin stay outside. Each round rolls a good release with one partition (a cut), and its
-//! trace is checked as in `rounds`. Every partition is shorter than the quorum-loss grace period,
-//! so nothing may be rolled back or started twice.
+//! and the origin (the release server) stay outside. Each round installs a good release with one
+//! partition (a cut). Its trace, the record of all that was observed, is checked as in `rounds`.
+//! Every partition is shorter than the quorum-loss grace period, so nothing may be rolled back or
+//! started twice.
 //!
 //! `ROUNDS=n FROM=number` runs `n` rounds from that number. By default, each kind of partition runs
 //! once.
@@ -63,7 +64,7 @@ impl NamespacedCluster {
 }
 
 /// Derives a round from its number. Consecutive numbers cover every pair of partition and step,
-/// because 4 and 9 are coprime.
+/// because 4 partitions and 9 steps are coprime.
 fn round_for(number: u64) -> (Cut, Script) {
     let script = Script::of(number);
     let script = Script {
@@ -187,6 +188,7 @@ fn extra_violations(result: &RoundResult) -> Vec<String> {
     bad
 }
 
+/// Returns a violation for each journal fact that shows a quorum loss or a rollback.
 fn rollback_violations(tape: &Trace) -> Vec<String> {
     let backward = tape.facts().filter(|written| match &written.fact {
         Fact::QuorumLost { .. } => true,

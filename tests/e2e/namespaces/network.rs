@@ -179,6 +179,7 @@ fn locked(number: u8) -> Option<File> {
     locked.then_some(lock)
 }
 
+/// Deletes the namespaces and devices of this network number.
 fn remove(number: u8) {
     let listed = |arguments: &[&str], begin: &str| -> Vec<String> {
         let text = ip(arguments).unwrap_or_default();

@@ -1,4 +1,7 @@
-//! Rolls the real aegis-server from 0.2.6 to 0.3.0 and back, behind HAProxy and under writes.
+//! Updates the real aegis-server from 0.2.6 to 0.3.0 and rolls it back, behind HAProxy and under
+//! writes. This file has the shared cluster fixture. A model is one of Aegis's data models, such as
+//! SQL or documents.
+//!
 //! `cargo xtask test` builds both versions once. The tests need root for nftables.
 
 mod packaged;
@@ -41,6 +44,7 @@ struct AegisCluster {
     cluster: Cluster,
     balancer: Haproxy,
     nodes: Vec<Client>,
+    /// The new release and its URL.
     new: (Release, String),
     written: Written,
 }
@@ -67,7 +71,8 @@ fn server(version: &str) -> Option<Release> {
     )
 }
 
-/// Creates the table, collection and metric, and writes 20 records per node and model.
+/// Creates the table, collection and metric, and writes 20 records per node and model. Returns
+/// their IDs.
 async fn seed(nodes: &[Client], models: &[Model]) -> Written {
     nodes[0]
         .post(
@@ -98,7 +103,8 @@ async fn seed(nodes: &[Client], models: &[Model]) -> Written {
     written
 }
 
-/// SQL rows must be on every node, and every other record on some node.
+/// Asserts that every acknowledged SQL row is on every node, and every other record on some node.
+/// Vault secrets are skipped, because they do not survive a restart.
 async fn assert_nothing_missing(nodes: &[Client], written: &Written, stage: &str) {
     for (model, ids) in written.iter().filter(|(model, _)| **model != Model::Vault) {
         let mut held = Vec::new();
@@ -121,7 +127,8 @@ async fn assert_nothing_missing(nodes: &[Client], written: &Written, stage: &str
 }
 
 impl AegisCluster {
-    /// Three nodes on the old version, each with 20 records in these models.
+    /// Starts three nodes on the old version, each with 20 records in these models. Returns `None`
+    /// if a prerequisite is missing.
     async fn new(models: &[Model]) -> Option<Self> {
         let (old, new) = (server(OLD)?, server(NEW)?);
         let cluster = Cluster::form_with_release(stage::tools(Timings::DEMO), &old)

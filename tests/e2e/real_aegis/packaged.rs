@@ -1,6 +1,9 @@
-//! The same roll and rollback from the Debian package, on three hosts with a systemd each.
-//! `cargo xtask lab systemd|pm2 --data` runs it. With `STOP_SECONDS=2` in the environment, the
-//! process manager would kill a stopping database, so the daemon cannot ask it for a stop.
+//! Tests an update and rollback of the real Aegis server under writes, with aegis-updates installed
+//! from its Debian package. The three hosts (the lab) each run their own systemd. `cargo xtask lab
+//! systemd|pm2 --data` runs the test.
+//!
+//! With `STOP_SECONDS=2` in the environment, the process manager would kill a database that is
+//! still stopping. The daemon therefore cannot stop the database through the process manager.
 
 use std::path::Path;
 use std::process::{Output, Stdio};
@@ -115,6 +118,8 @@ async fn roll_and_rollback() {
         0,
         &[],
     );
+    // Kill a daemon during the rehearsal on a data copy, between the binary swap and the start, and
+    // while writes are stored for replay.
     kill_daemon_at(lab, "var/lib/aegis/.aegis-updates-copies/scratch").await;
     if std::env::var_os("STOP_SECONDS").is_none() {
         kill_daemon_at(lab, "opt/aegis/aegis-server.locked-by-aegis-updates").await;

@@ -1,4 +1,5 @@
-//! Benchmark: the time, disk space and daemon memory of a rehearsal. `cargo xtask measure rehearsal`.
+//! Measures the time, disk space and daemon memory of a rehearsal, which tries a release on a copy
+//! of the data before any node is updated. `cargo xtask measure rehearsal` runs it.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -83,7 +84,9 @@ fn generate(directory: &Path, megabytes: usize) {
     file.into_inner().unwrap().sync_all().unwrap();
 }
 
-/// Aegis saves its memory over its files at SIGTERM, so the process is killed instead.
+/// Replaces the host's key-value file with the one in `source`, and waits until the restarted
+/// database serves it. The database is killed, because on SIGTERM Aegis would overwrite the file
+/// from memory.
 async fn load_into(aegis: &AegisCluster, host: &Host, source: &Path) {
     let port = host.ports.database.number;
     let install = host.install_path().into();
@@ -104,7 +107,7 @@ async fn load_into(aegis: &AegisCluster, host: &Host, source: &Path) {
     stage::observe(&aegis.cluster).await;
 }
 
-/// One copy, then a start and a stop of each version.
+/// Returns the baseline duration: one copy of the data, then a start and a stop of each version.
 async fn reference_time(source: &Path, copy: &Path) -> Duration {
     let (port, started) = (Port::lease().unwrap(), Instant::now());
     assert!(

@@ -1,4 +1,7 @@
-//! Rolls and rollbacks of the real Aegis server under writes. These tests run in CI.
+//! Tests rolls (rolling updates) and rollbacks of the real Aegis server under writes. These tests
+//! run in CI.
+//!
+//! The number passed to `traffic` is the first record ID to write. Each phase has its own range.
 
 use std::fs;
 
@@ -74,7 +77,8 @@ async fn cluster_without_secrets_needs_no_flag_even_if_daemons_are_killed() {
     aegis
         .kill_daemon_at("database-data/.aegis-updates-copies/scratch")
         .await;
-    // The start lock exists from the swap until the start.
+    // This file keeps the database from being started, and exists from the binary swap until the
+    // daemon starts it.
     aegis
         .kill_daemon_at("database.locked-by-aegis-updates")
         .await;
@@ -142,7 +146,7 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
     })
     .await;
     let restart = [&["--yes", "restart"], &FAST_ROLL_FLAGS[..]].concat();
-    // It is refused with status 3 until every host has reported its database.
+    // The restart is rejected with exit code 3 until every host has reported its database.
     let restarted = wait_for(WAIT_TIMEOUT * 3, "the restart is accepted", async || {
         Some(run_cli(&aegis.cluster, "n1", &restart).await)
             .filter(|output| output.status.code() != Some(3))

@@ -40,7 +40,8 @@ impl Sessions {
                 return Ok(response);
             }
             let node = response.headers()["x-backend"].to_str().unwrap();
-            // Three other responses in a row mean that the issuer is out of rotation.
+            // Log in at this node if the issuer rejected its own token, or after three responses in
+            // a row from other nodes, which mean that the issuer is out of rotation.
             if node == issuer || attempt % 3 == 0 {
                 let token = self.log_in(node).await?;
                 *self.current.lock().unwrap() = (node.to_owned(), token);

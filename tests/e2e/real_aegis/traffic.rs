@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Aegis accepts 100 replicated statements a minute. Each node receives two in three.
+/// The delay between two rounds of writes. Aegis accepts 100 replicated statements a minute, and
+/// each node receives two of every three statements as replicas.
 const PERIOD: Duration = Duration::from_millis(550);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,6 +25,7 @@ pub enum Model {
     Vault,
 }
 
+/// The models whose records survive a restart.
 pub const STORED_MODELS: [Model; 5] = [
     Model::Sql,
     Model::Keys,
@@ -125,6 +127,7 @@ impl Client {
     /// Returns the ids that this node holds. Panics on a wrong value or a duplicate.
     pub async fn read(&self, model: Model) -> BTreeSet<u64> {
         let get = async |path| self.send(Method::GET, path, None).await;
+        // JSON pointers to the list of records, and to the ID and the value within a record.
         let (response, list, id, value) = match model {
             Model::Sql => (
                 self.post("query", json!({ "sql": "SELECT * FROM items" }))
@@ -174,11 +177,13 @@ impl Client {
     }
 }
 
-/// Repetitive, so that Aegis 0.3.0 compresses the collection.
+/// Returns the value to store for `id`. It is repetitive, so that Aegis 0.3.0 compresses the
+/// collection.
 fn text(id: u64) -> String {
     format!("value-{id}-{}", "x".repeat(60))
 }
 
+/// A background task that writes to the given models until `finish` is called.
 pub struct Traffic {
     written: Arc<Mutex<Written>>,
     stop: CancellationToken,

@@ -1,5 +1,6 @@
-//! Starts a round's plan with two required approvals. The creator tries to execute the plan before
-//! each approval, so the trace would show it if the cluster allowed that.
+//! Starts the plan of a fault-injection round with two required approvals. The creator tries to
+//! execute the plan before each approval. If the cluster allowed that, the checks of the round's
+//! trace would report it.
 
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_testbed::cluster::Cluster;
@@ -9,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::approvals::Approver;
 
+/// Creates the plan, approves and starts it. `key` is the idempotency key of its creation.
 pub async fn begin(cluster: &Cluster, release: &Release, body: &Value, key: &str) -> PlanId {
     let api = &cluster.api;
     let created = api.post("/plan", body, key, WAIT_TIMEOUT).await.unwrap();
@@ -36,6 +38,7 @@ pub async fn begin(cluster: &Cluster, release: &Release, body: &Value, key: &str
     for (person, name) in people.iter().zip(&names) {
         // The results of these two requests are checked through the journal.
         let _ = api.post("/execute", &execute, name, WAIT_TIMEOUT).await;
+        // A new plan is at revision 1.
         let approval = person.sign_approval(cluster, plan, 1, release).await;
         let _ = person
             .api(cluster)

@@ -1,5 +1,8 @@
-//! Background activity for some rounds: state snapshots under writes, and repeated invalidation of
-//! a cached value. The responses are only recorded here, and checked later as part of the trace.
+//! Background activity for some fault-injection rounds: state snapshots under writes, and repeated
+//! invalidation of a cached value. During a state snapshot, a write fence rejects writes with HTTP
+//! 423.
+//!
+//! The responses are only recorded here, as events of the round's trace, and are checked later.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,8 +42,8 @@ impl BackgroundActivity {
         }
     }
 
-    /// Stops the activity. Returns the recorded responses and the result of a search for leaked
-    /// secrets.
+    /// Stops the activity, and removes the scope that required approvals. Returns the recorded
+    /// responses and the result of a search for leaked secrets.
     pub async fn finish(self, cluster: &Cluster) -> Vec<TraceEvent> {
         drop(self.stop);
         let mut lines = self.snapshots.await.unwrap();
@@ -51,7 +54,7 @@ impl BackgroundActivity {
     }
 }
 
-/// Returns the name under which a trace line is counted in the coverage table.
+/// Returns the name under which a trace event is counted in the coverage table.
 pub fn coverage_name(line: &TraceEvent) -> Option<&'static str> {
     match line {
         TraceEvent::Fence { .. } => Some("fences"),
@@ -138,6 +141,7 @@ async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) ->
         })
     };
     for (epoch, member) in (2..).zip(api.members.iter().cycle()) {
+        // The value is `old` in Base64. Its cache epoch precedes that of the invalidation below.
         let value = json!({ "value": "b2xk", "epoch": epoch - 1 });
         let each = api.members.iter();
         join_all(each.map(|at| try_request(&api, at, "PUT", &path, Some(value.clone())))).await;

@@ -1,5 +1,5 @@
-//! Injects the faults of the rounds. Each fault is applied to a host, lasts for a while, and is
-//! then removed.
+//! Injects the faults of the fault-injection rounds. Each fault is applied to a host, lasts for a
+//! while, and is then removed. `FaultKind` describes them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,16 +21,20 @@ use super::fault_cluster::FaultCluster;
 use super::script::{FaultKind, Script};
 use super::{host_faults, membership};
 
-/// Longer than the longest election and a permit's lease.
+/// How long one daemon is frozen, or the links are delayed. Longer than the longest election and
+/// than the validity of a permit to drain or restart a node.
 const FROZEN: Duration = Duration::from_millis(5_000);
 /// Shorter than the quorum-loss grace period, including the election that follows.
 const TWO_FROZEN: Duration = Duration::from_millis(2_500);
 /// Longer than the quorum-loss grace period.
 const QUORUM_LOST: Duration = Duration::from_millis(8_500);
+/// How long a partition or a lowered file descriptor limit lasts.
 const CUT: Duration = Duration::from_millis(4_000);
+/// How long a killed daemon stays down.
 const DOWN: Duration = Duration::from_millis(1_500);
 const UNHEALTHY_TIME: Duration = Duration::from_millis(2_500);
 const DELAY: Duration = Duration::from_millis(40);
+/// `FaultKind::Loss` closes all connections `DISCONNECT_COUNT` times, at this interval.
 const BREAK_EVERY: Duration = Duration::from_millis(700);
 const BREAKS: u32 = 5;
 /// How many more file descriptors the daemon may open under the lowered limit.
@@ -70,6 +74,7 @@ pub async fn inject_fault(
         names.iter().map(|name| (*name).clone()).collect()
     };
     let target = target.to_owned();
+    // The trace entry names the daemons and databases that the fault made unavailable.
     let (daemons, databases) = match script.fault {
         FaultKind::KillDaemon
         | FaultKind::KillAllOfOurs
@@ -210,6 +215,7 @@ async fn inject_network_fault(
             sleep(FROZEN).await;
             test_cluster.links.heal();
         }
+        // `FaultKind::Loss`.
         _ => {
             for _ in 0..BREAKS {
                 test_cluster.links.break_all();

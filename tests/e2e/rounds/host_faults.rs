@@ -19,7 +19,8 @@ const SYNCS_STALL: &str = "inject=fsync,fdatasync:delay_enter=1500000";
 const STALLED: Duration = Duration::from_millis(7_000);
 const MOUNTS_MAX: u32 = 50;
 const READ_ONLY: Duration = Duration::from_millis(4_000);
-/// Clock offsets of an hour and ten years in both directions. The last restores the real time.
+/// Clock offsets in seconds: an hour and ten years in both directions. The last restores the real
+/// time.
 const JUMPS: [&str; 5] = ["+3600", "-3600", "+315360000", "-315360000", "+0"];
 const BETWEEN_JUMPS: Duration = Duration::from_millis(2_000);
 pub const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";

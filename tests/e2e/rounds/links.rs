@@ -52,7 +52,7 @@ impl Drop for Proxy {
 }
 
 impl Links {
-    /// Starts a proxy for the member `to`, which listens at `behind`.
+    /// Starts a proxy for the member `to`, which listens at `upstream`.
     pub fn start_proxy(&self, to: &str, behind: SocketAddr) -> Proxy {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -111,6 +111,7 @@ impl Links {
 struct Link {
     links: Links,
     to: String,
+    /// The node that opened the connection, once it is identified.
     from: Arc<OnceCell<String>>,
     peer: SocketAddr,
 }
@@ -127,6 +128,7 @@ impl Link {
         }
         let (near_in, near_out) = near.into_split();
         let (far_in, far_out) = far.into_split();
+        // The last argument of `forward` is `inward`.
         tokio::select! {
             () = self.forward(near_in, far_out, true) => {}
             () = self.forward(far_in, near_out, false) => {}
@@ -154,6 +156,7 @@ impl Link {
         }
     }
 
+    /// Returns once `break_all` has been called, which changes the count from `disconnects`.
     async fn until_broken(&self, broken: u64) {
         let (mut searched_pids, since) = (BTreeMap::new(), Instant::now());
         while self.links.rules().broken == broken {

@@ -27,7 +27,7 @@ const NOT_A_MEMBER: &str = "not a member of this cluster; if this host was remov
 const STORAGE_EXIT: &str = "exit status: 70";
 
 /// Joins the extra host, and waits until its daemon responds. The cluster adds it later, when no
-/// node holds a slot of the disruption budget.
+/// node is being updated.
 pub async fn add_extra_host(test_cluster: &mut FaultCluster) -> Result<(), String> {
     let guest = test_cluster.extra_host.take().ok_or("nobody was invited")?;
     test_cluster.cluster.hosts.push(guest);
@@ -162,6 +162,7 @@ fn unexpected_election(journal: &Journal, begin: usize) -> Option<String> {
             let terms = journal.records.iter().map(|record| record.term);
             let before = terms.filter(|term| *term < opened.term).max();
             let led = before.and_then(|term| journal.leader_of(term));
+            // After such a transfer, the new leader grants the previous leader's node its update.
             !since().any(|record| match &record.fact {
                 Fact::Granted { node, .. } => record.term == opened.term && Some(node) == led,
                 _ => false,
@@ -283,8 +284,8 @@ async fn count(test_cluster: &FaultCluster, role: &str) -> Result<usize, String>
     Ok(response[role].as_array().map_or(0, Vec::len))
 }
 
-/// Retries until `ask` succeeds, and returns the last error on a timeout. The timeout is that of a
-/// whole plan, because a membership change waits for any node that is being updated.
+/// Retries until `attempt` succeeds, and returns the last error on a timeout. The timeout is that
+/// of a whole plan, because a membership change waits for any node that is being updated.
 async fn retry_until_ok(mut ask: impl AsyncFnMut() -> Result<(), String>) -> Result<(), String> {
     let end = Instant::now() + SETTLE_TIMEOUT;
     loop {

@@ -1,8 +1,9 @@
 //! Randomized fault-injection rounds.
 //!
-//! Each round updates three databases under traffic while one fault is injected. The release, the
-//! fault and its timing are derived from the round's number. External observers write a trace,
-//! which is checked against the invariants both in memory and after it is read back from its file.
+//! Each round updates three databases under traffic while one fault is injected. The round's number
+//! is the seed of its `Script`: the release, the fault and its timing. External observers record a
+//! trace of events. The trace is checked against the invariants both in memory and after it is read
+//! back from its file.
 //!
 //! `ROUNDS=n FROM=number` runs `n` rounds from that number. By default, two dissimilar rounds run.
 

@@ -1,5 +1,5 @@
-//! The operator's actions in a round: publishing a release, starting its plan, and requesting the
-//! rollback.
+//! The operator's actions in a fault-injection round: publishing a release, starting its plan, and
+//! requesting the rollback.
 
 use std::fs;
 
@@ -17,6 +17,7 @@ use super::approvals;
 use super::fault_cluster::FaultCluster;
 use super::script::{ReleaseKind, Script};
 
+/// Describes the plan for the round's trace.
 pub fn trace_plan(plan: PlanId, release: &Release, script: &Script) -> Plan {
     Plan {
         id: plan.to_string(),
@@ -27,8 +28,8 @@ pub fn trace_plan(plan: PlanId, release: &Release, script: &Script) -> Plan {
     }
 }
 
-/// Publishes the round's release, with any fault at the origin, and returns it with the plan's
-/// request body.
+/// Publishes the round's release at the origin (the test's web server), and damages the file there
+/// if the script says so. Returns the release and the plan's request body.
 pub async fn publish(test_cluster: &FaultCluster, script: &Script) -> (Release, Value) {
     // The plan number only grows, so no round is a downgrade of an earlier one.
     let count = test_cluster
@@ -81,6 +82,7 @@ pub async fn publish(test_cluster: &FaultCluster, script: &Script) -> (Release, 
     (release, body)
 }
 
+/// Starts the plan, with approvals if the round has background activity.
 pub async fn execute(
     test_cluster: &FaultCluster,
     script: &Script,
@@ -108,6 +110,7 @@ pub async fn request_rollback(
         let key = format!("round-{}-{plan}-back-{tries}", script.seed);
         match test_cluster.api().start_rollback(plan, &key).await {
             Ok(back) => Some(Ok(back)),
+            // An irreversible release is past its point of no return, so this rejection is final.
             Err(why) if why.0.ends_with("(past_no_return)") => {
                 Some(Err("past_no_return".to_owned()))
             }

@@ -1,5 +1,5 @@
-//! Recovers the cluster after a failed round by running the commands that `status` suggests, until
-//! the cluster is healthy.
+//! Recovers the cluster after a fault-injection round by running the commands that `status`
+//! suggests, until the cluster is healthy.
 
 use aegis_updates_api::summary::{Summary, Verdict};
 use aegis_updates_core::decision::wait_reasons::WaitKind;
@@ -11,7 +11,8 @@ use super::runner::SETTLE_TIMEOUT;
 
 /// More commands than any recovery needs.
 const COMMANDS_MAX: usize = 5;
-/// Returns the version that the nodes end up on, or an error that lists the commands tried.
+/// Runs the suggested commands. Returns the version that the nodes end up on, or an error that
+/// lists the commands tried.
 pub async fn follow_suggestions(test_cluster: &FaultCluster) -> Result<String, String> {
     let mut attempted: Vec<String> = Vec::new();
     loop {
@@ -25,6 +26,8 @@ pub async fn follow_suggestions(test_cluster: &FaultCluster) -> Result<String, S
         let mut pressing = pressing.filter(|wait| wait.kind == WaitKind::NeedsPerson);
         let command = pressing.find_map(|wait| {
             let mut help = wait.help.iter();
+            // Skip suggestions that must run on a particular host, or that apply only if something
+            // is lost.
             let here =
                 help.find(|help| !help.when.starts_with("on ") && !help.when.contains("lost"));
             here.map(|help| help.command.clone())

@@ -1,5 +1,6 @@
-//! Runs one round: starts traffic and a plan, injects the fault, waits for the plan to settle,
-//! optionally rolls back, and builds the trace.
+//! Runs one fault-injection round: starts traffic and a plan, injects the fault, waits for the plan
+//! to settle, optionally rolls back, and builds the trace (the record of all that was observed). It
+//! then recovers the cluster for the next round.
 
 use std::time::Duration;
 
@@ -42,6 +43,7 @@ pub struct Monitors {
     pub observer: Observer,
     pub install: InstallWatcher,
     pub journal: Journal,
+    /// The number of journal records that precede the round.
     pub begin: usize,
     pub from_ms: u64,
 }
@@ -69,7 +71,7 @@ pub async fn run_round(test_cluster: &mut FaultCluster, script: &Script) -> Roun
     .await
 }
 
-/// Runs a round in which `strike` injects the fault. It receives the target node and the release's
+/// Runs a round in which `inject` injects the fault. It receives the target node and the release's
 /// digest.
 pub async fn run_round_with<Strike>(
     test_cluster: &mut FaultCluster,
@@ -240,7 +242,7 @@ impl Monitors {
         }
     }
 
-    /// Reports a violation if this node, which is in no plan, received a grant.
+    /// Reports a violation if the leader granted an update to this node, which is in no plan.
     async fn unexpected_grant(&mut self, name: &str) -> Option<String> {
         let facts = self.facts().await;
         let granted = facts
@@ -303,6 +305,7 @@ async fn wait_for_target(
     let leads = monitors.journal.leader().map(ToString::to_string);
     Some(match script.target {
         _ if script.fault == FaultKind::Added => EXTRA_HOST.to_owned(),
+        // These are the faults that remove a member.
         _ if !script.fault.keeps_backups() => {
             membership::choose_node_to_remove(test_cluster, &updating, leads.as_deref())
         }
@@ -362,6 +365,7 @@ async fn wait_until_settled(
             .or_else(|| view["status"].as_str().map(str::to_owned))
             .unwrap_or_default(),
         mixed: view["mixed"].as_bool().unwrap_or_default(),
+        // The number of next commands that the plan suggests.
         next: view["next"].as_array().map_or(0, Vec::len),
         ready,
     }

@@ -1,5 +1,5 @@
-//! Derives a round's parameters from its number: the release, the fault, its step and target, and
-//! whether the update is rolled back afterwards.
+//! Derives the parameters of a fault-injection round from its number: the release, the fault, its
+//! step and target, and whether the update is rolled back afterwards.
 
 use std::fmt;
 
@@ -23,9 +23,10 @@ impl Random {
     }
 }
 
-/// How the release behaves, or how the origin serves it.
+/// How the release behaves, or how the origin (the test's web server) serves it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReleaseKind {
+    /// A good release.
     Sound,
     SlowHealth,
     CrashAtStart,
@@ -36,8 +37,10 @@ pub enum ReleaseKind {
     Flapping,
     /// Runs normally but ignores SIGTERM, which affects the rollback.
     IgnoreTerm,
+    /// The origin serves a truncated file.
     OriginShort,
     OriginMissing,
+    /// The origin serves a file with one flipped bit.
     OriginOther,
 }
 
@@ -46,21 +49,35 @@ pub enum ReleaseKind {
 pub enum FaultKind {
     KillDaemon,
     KillDatabase,
+    /// One daemon is suspended with SIGSTOP.
     Freeze,
+    /// Two daemons are frozen for less than the quorum-loss grace period.
     FreezeTwo,
     /// Two daemons are frozen for longer than the grace period, which aborts the plan.
     LoseQuorum,
+    /// The target is partitioned from both other members.
     CutOff,
+    /// Traffic from the target to the other members is blocked.
     CutOneWay,
+    /// The target is partitioned from one other member.
     CutPair,
+    /// All links between members are delayed.
     Delay,
+    /// All connections between members are closed repeatedly.
     Loss,
+    /// The database reports unhealthy for a while.
     SickHealth,
+    /// One bit of the staged binary is flipped.
     FlipStaged,
+    /// The daemon runs short of file descriptors.
     Descriptors,
+    /// The daemon is started without its data directory.
     Wiped,
+    /// The daemon's disk syncs are slow.
     Stall,
+    /// The daemon's data directory is read-only.
     ReadOnly,
+    /// The daemon's wall clock jumps.
     Clock,
     /// An extra host joins, and leaves after the plans have ended.
     Added,
@@ -77,8 +94,10 @@ pub enum FaultKind {
 /// The host that the fault targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultTarget {
+    /// The node being updated.
     InHand,
     Leader,
+    /// A node other than the one being updated.
     Other,
 }
 
@@ -190,7 +209,8 @@ impl Script {
 }
 
 impl ReleaseKind {
-    /// Returns the reference node's name for the fault, or `None` if the binary itself is good.
+    /// Returns the name of the fault to build into the reference node (the test database), or
+    /// `None` if the binary itself is good.
     pub const fn fault(self) -> Option<&'static str> {
         match self {
             Self::SlowHealth => Some("slow-health=500"),
@@ -205,6 +225,7 @@ impl ReleaseKind {
         }
     }
 
+    /// Whether an update to this release should succeed.
     pub const fn is_sound(self) -> bool {
         matches!(self, Self::Sound | Self::SlowHealth | Self::IgnoreTerm)
     }

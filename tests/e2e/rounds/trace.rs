@@ -1,4 +1,5 @@
-//! Collects the observations of a round into its trace.
+//! Collects the observations of a fault-injection round into its trace, which is then checked
+//! against the invariants.
 
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::releases::Release;

@@ -1,5 +1,8 @@
 //! Kills or freezes the leader, or the follower that proposed a state snapshot, at each step of the
-//! snapshot. The links are delayed until then, so that each step lasts long enough to be observed.
+//! snapshot. The write fence, which rejects writes while the members compute their state digests,
+//! must always be lifted again.
+//!
+//! The links are delayed until the crash, so that each step lasts long enough to be observed.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Tests state snapshots when members' states have diverged. One diverged member is reported. With
-//! two there is no majority, so the write fence stays up until it times out.
+//! Tests state snapshots, in which the members compare digests of their state while a write fence
+//! rejects writes with HTTP 423. If one member's state has diverged, it is reported. With two there
+//! is no majority, so the fence stays up until it times out.
 
 use std::time::Duration;
 

@@ -1,7 +1,9 @@
-//! Tests state snapshots on real daemons under writes.
+//! Tests state snapshots on real daemons under writes. In a state snapshot, the members compare
+//! digests of their state at one log index.
 //!
-//! While the members compute their digests, a write fence rejects changes to the operator-managed
-//! state. The tests record every write and check the result against invariant I19.
+//! While they compute the digests, a write fence rejects changes to the operator-managed state with
+//! HTTP 423. The tests record every write and check invariant I19: no fenced write takes effect,
+//! and the fence is lifted in time.
 
 mod crashes;
 mod divergence;

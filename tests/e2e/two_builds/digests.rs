@@ -67,6 +67,7 @@ impl DigestPoller {
     }
 }
 
+/// Parses a response, in which `asked` describes the responding member.
 fn read(body: &Value) -> Option<DigestSample> {
     Some(DigestSample {
         index: body["state"]["index"].as_u64()?,

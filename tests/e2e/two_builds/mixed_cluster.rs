@@ -26,7 +26,8 @@ const ACTIVE_STATUSES: [&str; 3] = ["InProgress", "Paused", "RollingBack"];
 
 pub struct MixedCluster {
     pub cluster: Cluster,
-    /// The installed binary. An upgrade replaces it as a package does, so supervisors follow it.
+    /// The directory of the daemon's binary. An upgrade replaces the binary as a package does, so
+    /// that the database supervisors switch to it too.
     installed: tempfile::TempDir,
     /// How many daemons have been replaced so far.
     pub exchanged: usize,
@@ -93,6 +94,7 @@ impl MixedCluster {
         let is_up = answers.is_ok();
         self.ensure(is_up, &format!("{name} as {build:?}: {answers:?}"))
             .await;
+        // The newest cluster version that each build supports identifies it.
         let newest = match build {
             Build::Released => 1,
             Build::Current => 2,
@@ -169,6 +171,7 @@ impl MixedCluster {
         self.until(WAIT_TIMEOUT, "a node is being updated", async |mixed| {
             let nodes = mixed.cluster.api.get("/nodes", WAIT_TIMEOUT).await.ok()?;
             let mut nodes = nodes["nodes"].as_array()?.iter();
+            // `in_hand` is the API's name for a node that is being updated.
             nodes.any(|node| node["in_hand"] == true).then_some(())
         })
         .await;

@@ -1,5 +1,7 @@
-//! The newest released build and this one in a single cluster. Daemons are upgraded and downgraded
-//! host by host during rolls. After `cluster finalize`, the released build must refuse to start.
+//! Tests the newest released build of aegis-updates and this build in one cluster. Daemons are
+//! upgraded and downgraded host by host during rolls (rolling updates of the database). `cluster
+//! finalize` raises the cluster version from 1 to 2, after which the released build must refuse to
+//! start.
 //!
 //! `cargo xtask upgrade` builds the release and runs this test.
 
@@ -22,7 +24,7 @@ use self::mixed_cluster::{Build, MixedCluster};
 use self::processes::DatabasePids;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
-/// Long enough to replace a daemon while one node is being updated.
+/// How long a node is observed after its update. Long enough to replace a daemon meanwhile.
 const SOAK: Millis = Millis(2_500);
 /// Generous, because this test is not about timeouts and the machine may be busy.
 const LONG_TIMEOUT: Millis = Millis(40_000);
@@ -135,8 +137,9 @@ async fn finalize(scene: &mut MixedCluster) {
         .await;
 }
 
-/// The released build stops at the marker. If an operator removes the marker, as its message
-/// suggests, it stops at the store.
+/// Checks that the released build rejects the ownership marker, a file beside the database binary,
+/// with exit code 78 (configuration). If an operator removes the marker, as the message suggests,
+/// the build rejects the store with exit code 70 (storage).
 async fn check_old_daemon_refuses_to_start(scene: &mut MixedCluster) {
     let host = scene.cluster.host_mut("n2").unwrap();
     host.stop().await.unwrap();
@@ -157,8 +160,8 @@ async fn check_old_daemon_refuses_to_start(scene: &mut MixedCluster) {
     wait_for_version(scene, 2).await;
 }
 
-/// Prints the plan's status. If `certain`, the plan has just started and must be in progress. On a
-/// fast machine it may end before the later daemon swaps.
+/// Prints the plan's status. If `just_started`, asserts that the plan is in progress. On a fast
+/// machine it may end before the later daemon swaps.
 async fn plan_in_progress(scene: &MixedCluster, plan: &str, certain: bool) {
     let status = scene.status(plan).await.unwrap_or_default();
     println!("{plan} is {status} while a daemon is exchanged");
