@@ -1,6 +1,9 @@
-//! The default scenarios (acts) for the real `aegis-server`, and their expected outcomes: a
-//! successful roll, three bad releases, and two control runs that give the load balancer no time to
-//! react.
+//! The default scenarios for the real `aegis-server`, and their expected outcomes: a successful
+//! roll (rolling update), three bad releases, and two control runs that give the load balancer no
+//! time to react.
+//!
+//! Each scenario has a letter, from `a` to `f`, that names it in the report. Staging is the step in
+//! which every host downloads and verifies the binary, before any node is restarted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -23,11 +26,11 @@ use crate::files;
 const WRITES_MIN: usize = 1_000;
 /// Kept low, because the load generator, HAProxy, the databases and the daemons share one machine.
 const RATE_MIN_PER_S: f64 = 100.0;
-/// Minimums for acts that finish within seconds.
+/// Minimums for scenarios that finish within seconds.
 const REQUESTS_MIN_SHORT: usize = 200;
 const WRITES_MIN_SHORT: usize = 50;
 
-/// Runs all acts in order on one cluster.
+/// Runs all scenarios in order on one cluster.
 pub async fn run_all(cluster: &mut Cluster, new: &Release) -> Result<Vec<ScenarioResult>, Error> {
     let path = |cluster: &Cluster, name: &str| cluster.directory().join(name);
     let mut acts = vec![roll(cluster, new).await?];
@@ -45,7 +48,7 @@ pub async fn run_all(cluster: &mut Cluster, new: &Release) -> Result<Vec<Scenari
     Ok(acts)
 }
 
-/// Rolls the cluster to the new version. This is the main act.
+/// Rolls the cluster to the new version. This is the main scenario.
 async fn roll(cluster: &mut Cluster, new: &Release) -> Result<ScenarioResult, Error> {
     let before = cluster.installed.clone();
     let expected = expected_roll(cluster, new, &before);
@@ -108,10 +111,11 @@ async fn wrong_version(cluster: &mut Cluster, misnamed: &Release) -> Result<Scen
 }
 
 /// Runs a control roll with `drain_grace = 0`, to show the failed requests that the grace period
-/// prevents.
+/// prevents. `drain_grace` is the time that a load balancer gets to notice that a node is not
+/// ready.
 ///
 /// A drain still waits for all connections to close, which under load happens only after the
-/// balancer has reacted. Setting `drain` shortens that wait too.
+/// balancer has reacted. `drain_timeout` limits that wait too. `None` keeps its default.
 async fn control(
     cluster: &mut Cluster,
     name: &'static str,
@@ -138,6 +142,8 @@ async fn control(
     act
 }
 
+/// Returns the testbed's default expectations, with a lower request rate. Every node must end on
+/// `release`, and `other` is the only other binary that may run.
 fn expected(cluster: &Cluster, release: &Release, other: &Release, status: &str) -> Expected {
     Expected {
         rate_min_per_s: RATE_MIN_PER_S,
@@ -145,7 +151,8 @@ fn expected(cluster: &Cluster, release: &Release, other: &Release, status: &str)
     }
 }
 
-/// Runs one plan under traffic behind HAProxy, and returns the recorded act.
+/// Runs one plan under traffic behind HAProxy, and returns the result. `deadlines` overrides the
+/// plan's timeouts by name.
 async fn run_act(
     cluster: &mut Cluster,
     name: &'static str,
@@ -181,6 +188,7 @@ fn with_starts(
     expected.databases.iter().map(each).collect()
 }
 
+/// Returns the node that a plan updates first: the follower whose name sorts first.
 async fn first_follower(cluster: &Cluster) -> Result<String, Error> {
     let leader = cluster.leader().await?;
     let followers = cluster.names().into_iter().filter(|name| *name != leader);

@@ -21,12 +21,14 @@ pub fn padded(original: &Release, version: &str, out: &Path) -> Result<Release, 
     })
 }
 
+/// Writes only the first half of the binary.
 pub fn truncated(original: &Release, version: &str, out: &Path) -> Result<Release, Error> {
     write_modified(original, version, out, |bytes| {
         bytes.truncate(bytes.len() / 2)
     })
 }
 
+/// Writes a copy whose ELF header names a different CPU architecture.
 pub fn for_other_architecture(
     original: &Release,
     version: &str,

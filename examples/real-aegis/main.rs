@@ -1,9 +1,9 @@
-//! Rolls the real `aegis-server` with real daemons behind HAProxy. Run it with `cargo xtask
-//! real-aegis`.
+//! Runs rolling updates (rolls) of the real `aegis-server` database, with real daemons behind
+//! HAProxy. Run it with `cargo xtask real-aegis`.
 //!
-//! By default it runs the scenarios in `acts`. With `--rounds`, it runs the endurance test in
-//! `rounds`. The cluster setup, load generator, observer and report come from the testbed crate,
-//! which the demo also uses.
+//! By default it runs the scenarios in the module `acts`. With `--rounds`, it runs the endurance
+//! test in `rounds`. The cluster setup, load generator, observer and report come from the testbed
+//! crate, which the demo also uses.
 //!
 //! CI does not run this example, because it needs programs from outside this repository.
 
@@ -47,8 +47,12 @@ struct Options {
     from: usize,
 }
 
-/// The waits for load balancers are the product's defaults, which HAProxy's defaults require. The
-/// rejoin timeout is long because `aegis-server` sends heartbeats only every 5 s.
+/// `drain_grace` and `ready_settle` give the load balancer time to notice that a node has left or
+/// returned to rotation. They have the product's default values, because HAProxy runs with its
+/// default health checks.
+///
+/// The rejoin timeout is long because `aegis-server` sends heartbeats only every 5 s. `soak` is how
+/// long an updated node is monitored before the next one starts.
 const TIMINGS: Timings = Timings {
     drain_grace: Millis::seconds(7),
     ready_settle: Millis::seconds(5),
@@ -58,7 +62,8 @@ const TIMINGS: Timings = Timings {
     ..Timings::DEMO
 };
 
-/// HAProxy's check interval: about the longest that the default `drain_grace` covers.
+/// How often HAProxy polls each daemon for readiness. This is about the longest interval that the
+/// default `drain_grace` covers.
 pub const AGENT_CHECK_INTERVAL: Millis = Millis::seconds(5);
 
 #[tokio::main]
@@ -77,7 +82,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Runs the acts or the rounds. Returns true if every check passed.
+/// Runs the default scenarios or the endurance test. Returns true if every check passed.
 async fn run(options: Options) -> Result<bool, Error> {
     for (name, release) in [("old", &options.old), ("new", &options.new)] {
         print_line(&format!(

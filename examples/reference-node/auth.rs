@@ -1,8 +1,9 @@
-//! Login and bearer tokens. If no user is configured, every route is open.
+//! Login and bearer tokens of the reference node, the stand-in database for tests. If no user is
+//! configured, every route is open.
 //!
 //! If a user is configured, peers reject each other's heartbeats with 401, because heartbeats carry
-//! no token. The real database does the same. Tests rely on this to exercise the fallback to a
-//! node's own health check.
+//! no token. The real database does the same. Tests rely on this to make aegis-updates fall back
+//! from the peers' view of a node to its own health check.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -19,6 +20,7 @@ use serde_json::json;
 use crate::node::Node;
 
 pub struct Auth {
+    /// The username and password, or `None` if login is disabled.
     user: Option<(String, String)>,
     tokens: Mutex<BTreeSet<String>>,
 }

@@ -1,4 +1,5 @@
-//! The cluster and admin routes. Their paths, bodies and quirks match the real `aegis-server`.
+//! The cluster and admin routes of the reference node, the stand-in database for tests. Their
+//! paths, bodies and quirks match the real `aegis-server`.
 
 use axum::Json;
 use axum::extract::{Path, State};

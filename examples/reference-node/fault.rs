@@ -1,5 +1,6 @@
-//! The faults that a release of the reference node can have, their text form, and the switch that
-//! holds the active one. Each fault is implemented in the module whose behavior it affects.
+//! The faults that a release of the reference node (the stand-in database for tests) can have,
+//! their text form, and the switch that holds the active one. Each fault is implemented in the
+//! module whose behavior it affects.
 
 use std::fmt;
 use std::str::FromStr;
@@ -25,14 +26,17 @@ pub enum Fault {
     UnhealthyAfter {
         ms: u64,
     },
+    /// `/health` returns `reported` instead of the release's version.
     WrongVersion {
         reported: String,
     },
+    /// Ignores SIGTERM and SIGINT.
     IgnoreTerm,
     /// After the node exits, a child process holds the listening socket for `ms`.
     KeepPort {
         ms: u64,
     },
+    /// Waits `ms` after a stop signal before it saves and exits.
     SlowStop {
         ms: u64,
     },
@@ -46,6 +50,7 @@ pub enum Fault {
     },
     /// `/health` passes while every write fails.
     LyingHealth,
+    /// Delays each `/health` response by `ms`.
     SlowHealth {
         ms: u64,
     },

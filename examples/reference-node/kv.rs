@@ -1,4 +1,5 @@
-//! The key-value routes. Their paths and bodies match the real `aegis-server`.
+//! The key-value routes of the reference node, the stand-in database for tests. Their paths and
+//! bodies match the real `aegis-server`.
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -75,6 +76,7 @@ async fn write(node: &Node, record: Record) -> Result<(), Response> {
         let body = Json(json!({ "success": false, "error": message }));
         (StatusCode::INTERNAL_SERVER_ERROR, body).into_response()
     };
+    // With this fault, every write fails although `/health` passes.
     if node.faults.read().0 == Fault::LyingHealth {
         return Err(reject("the write was dropped"));
     }

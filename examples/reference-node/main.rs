@@ -1,5 +1,5 @@
-//! The reference node: a small, durable HTTP key-value database that the tests and the demo roll
-//! instead of the real `aegis-server`.
+//! The reference node: a small, durable HTTP key-value database that the tests and the demo update
+//! in place of the real `aegis-server`.
 //!
 //! It implements the part of the Aegis API that aegis-updates uses, and can inject faults. The
 //! `mint` subcommand creates a release by copying this binary and appending a trailer with a

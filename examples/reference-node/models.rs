@@ -1,7 +1,8 @@
-//! The routes that aegis-updates uses to count data, and the faults that lose data.
+//! The reference node's routes for counting data, and the faults that lose data. aegis-updates
+//! compares the counts before and after an update to detect a loss.
 //!
 //! The routes return 404 unless the data directory contains `documents/items`, a text file with one
-//! document per line. Tests write that file directly. Without it, the node has no data inventory.
+//! document per line. Tests write that file directly.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -61,6 +62,7 @@ pub async fn list(State(node): State<Node>) -> Result<Json<Value>, StatusCode> {
 }
 
 pub async fn totals(State(node): State<Node>) -> Result<Json<Value>, StatusCode> {
+    // Called only for its errors, so that this route fails together with the others.
     documents(&node)?;
     Ok(Json(json!({ "total_keys": node.store.len() })))
 }

@@ -1,4 +1,4 @@
-//! The state that the request handlers share.
+//! The state that the reference node's request handlers share.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use crate::trailer::Release;
 #[derive(Clone)]
 pub struct Node {
     pub release: Arc<Release>,
+    /// The injected fault that is currently active.
     pub faults: Arc<FaultSwitch>,
     pub peers: Arc<Peers>,
     pub store: Arc<Store>,

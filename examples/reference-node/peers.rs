@@ -1,7 +1,7 @@
-//! This node's list of peers, and the joins and heartbeats that keep it current.
+//! The reference node's list of peers, and the joins and heartbeats that keep it current.
 //!
-//! It reproduces two quirks of the real `aegis-server`: a node reports its own version for every
-//! peer, and a drain mark lasts only until that peer's next heartbeat.
+//! It reproduces two quirks of the real `aegis-server`. A node reports its own version for every
+//! peer. Draining a peer only marks it `Offline`, and the peer's next heartbeat clears that mark.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -137,8 +137,8 @@ impl Peers {
         }
     }
 
-    /// Marks a peer, given by ID or name, as offline until its next heartbeat. Returns false if the
-    /// peer is unknown.
+    /// Marks a peer, given by ID or name, as offline until its next heartbeat. Both a drain request
+    /// and a failed heartbeat call this. Returns false if the peer is unknown.
     pub fn drain(&self, node: &str) -> bool {
         let mut known = self.known();
         let found = known

@@ -1,8 +1,10 @@
-//! Encodes and decodes the data file, a header line followed by records. `store.rs` does the I/O.
+//! Encodes and decodes the reference node's data file, a header line followed by records.
+//! `store.rs` does the I/O.
 //!
 //! A record consists of the payload length (4 bytes, little-endian), the first 8 bytes of the
-//! payload's SHA-256, and the JSON payload. Only the last record can be torn, because each record
-//! is synced before the next is acknowledged.
+//! payload's SHA-256, and the JSON payload. The file is only appended to, so an incomplete or
+//! invalid last record is treated as a write torn by a crash. An invalid record before the end is
+//! an error.
 
 use std::collections::BTreeMap;
 
@@ -101,6 +103,7 @@ impl Record {
     }
 }
 
+/// The result of decoding one record. `length` includes the record's length and checksum fields.
 enum Next {
     Record { record: Record, length: usize },
     Torn,

@@ -1,5 +1,8 @@
-//! The lifecycle of a reference node: bind the port, open the data, serve until a stop signal, then
-//! compact the data and exit.
+//! The lifecycle of a reference node (the stand-in database for tests): bind the port, open the
+//! data, serve until a stop signal, then compact the data and exit.
+//!
+//! This module also implements the injected faults that affect startup and shutdown, and counts the
+//! node's starts.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -120,6 +123,7 @@ async fn serve(
     mut signals: Signals,
     faults: &Arc<FaultSwitch>,
 ) -> Result<(), String> {
+    // The `keep-port` fault needs a second handle to pass to a child process.
     let held = listener
         .try_clone()
         .map_err(|source| format!("cannot duplicate the listener: {source}"))?;
@@ -140,7 +144,8 @@ async fn serve(
         () = signals.wait(faults) => {}
     }
     let fault = faults.read().0;
-    // Drop the cloned listener now. Otherwise it would keep the port open during shutdown.
+    // Unless the fault needs the cloned listener, drop it now. Otherwise it would keep the port
+    // open during shutdown.
     let held = match fault {
         Fault::KeepPort { ms } => Some((held, ms)),
         _ => {

@@ -1,5 +1,8 @@
-//! Client sessions that hold work in progress. They are lost when the process exits, unless `POST
-//! /sessions` saves them for the next process.
+//! The reference node's client sessions, each of which holds an arbitrary JSON value as its work in
+//! progress. Sessions are lost when the process exits, unless `POST /sessions` saves them for the
+//! next process.
+//!
+//! After the save, this process rejects changes with 503 and the code `session_moves`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions};
@@ -21,6 +24,7 @@ pub struct Sessions {
     /// A file with the ID of every session ever started here. It distinguishes an aborted session
     /// from an unknown one.
     begun_path: PathBuf,
+    /// The IDs of the sessions that earlier processes started.
     begun_earlier: BTreeSet<String>,
     open: Mutex<OpenSessions>,
 }
@@ -56,6 +60,7 @@ impl Sessions {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns 410 for a session that was lost in a restart, and 404 for one that never existed.
     fn not_open(&self, id: &str) -> Response {
         if self.begun_earlier.contains(id) {
             reject(StatusCode::GONE, "session_aborted")
@@ -65,6 +70,7 @@ impl Sessions {
     }
 }
 
+/// `POST /sessions/{id}`: starts a session. An existing session keeps its value.
 pub async fn begin(
     State(node): State<Node>,
     Named(id): Named<String>,
@@ -82,6 +88,7 @@ pub async fn begin(
     session_response(&node, open.by_id.entry(id).or_insert(work))
 }
 
+/// `PUT /sessions/{id}`: replaces the value of an open session.
 pub async fn work(
     State(node): State<Node>,
     Named(id): Named<String>,

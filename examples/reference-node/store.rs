@@ -17,13 +17,14 @@ use crate::record::{self, Entries, Entry, Record};
 pub const FORMAT: u32 = 1;
 pub const FORMAT_CHANGED: u32 = 2;
 
-/// Exit status after a failed write or sync. Memory and disk may then differ, so only a restart is
-/// safe.
+/// Exit status after a failed write or sync (`EX_IOERR` in `sysexits.h`). Memory and disk may then
+/// differ, so only a restart is safe.
 const EXIT_IO: i32 = 74;
 
 /// Maximum number of writes per sync, which bounds the latency of the first one.
 const BATCH_MAX: usize = 256;
 
+/// A record to write, and the channel that acknowledges it once it is durable.
 type Job = (Record, oneshot::Sender<()>);
 
 pub struct Store {
@@ -142,6 +143,8 @@ fn lock(directory: &Path) -> Result<File, String> {
     Ok(file)
 }
 
+/// Replays the data file, and truncates a torn last record. Fails if its format is newer than
+/// `format`.
 fn load(path: &Path, bytes: &[u8], format: u32) -> Result<Entries, String> {
     let at = |message: String| format!("cannot open {}: {message}", path.display());
     let found = record::parse_format(bytes).map_err(at)?;

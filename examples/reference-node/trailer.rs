@@ -149,6 +149,7 @@ pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result
 fn strip_sections(file: &File, length: u64) -> io::Result<u64> {
     let mut header = [0; 64];
     file.read_exact_at(&mut header, 0)?;
+    // Only 64-bit little-endian ELF files are stripped.
     if !header.starts_with(b"\x7fELF\x02\x01") {
         return Ok(length);
     }
@@ -156,14 +157,17 @@ fn strip_sections(file: &File, length: u64) -> io::Result<u64> {
         let bytes = bytes.iter().rev();
         bytes.fold(0, |number, byte| (number << 8) | u64::from(*byte))
     };
+    // The header fields `e_phoff`, `e_phentsize` and `e_phnum` locate the segment table.
     let first = number(&header[32..40]);
     let (size, count) = (number(&header[54..56]), number(&header[56..58]));
     let mut end = first + size * count;
     for index in 0..count {
         let mut segment = [0; 56];
         file.read_exact_at(&mut segment, first + size * index)?;
+        // A segment ends at `p_offset + p_filesz`.
         end = end.max(number(&segment[8..16]) + number(&segment[32..40]));
     }
+    // Clear `e_shoff`, then `e_shentsize`, `e_shnum` and `e_shstrndx`.
     file.write_all_at(&[0; 8], 40)?;
     file.write_all_at(&[0; 6], 58)?;
     Ok(end.min(length))
@@ -178,6 +182,7 @@ pub fn read(path: &Path) -> Result<Release, Error> {
     ))
 }
 
+/// Returns the length of the binary without its trailer.
 fn body_len(path: &Path) -> Result<u64, Error> {
     match locate(path)? {
         Some((body_len, _)) => Ok(body_len),

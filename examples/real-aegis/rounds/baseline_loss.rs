@@ -1,8 +1,10 @@
-//! Measures how many acknowledged writes `aegis-server` loses if it is stopped without a drain.
+//! Measures how many acknowledged writes `aegis-server` loses if it is stopped without first
+//! draining its clients.
 //!
 //! The server rewrites its single key file in place on every write and again on SIGTERM. A stop
-//! during writes can leave a partial file, which the server ignores at its next start. This figure
-//! is the baseline for the "0 lost" that the rounds report.
+//! during writes can leave a partial file, which the server ignores at its next start. The
+//! endurance test in the parent module expects no lost writes, and this figure is the baseline to
+//! compare that with.
 
 use std::time::Duration;
 
@@ -30,6 +32,8 @@ const WRITE_EVERY: Duration = Duration::from_millis(20);
 const WRITE_FOR: Duration = Duration::from_secs(3);
 const TRIES: u32 = 5;
 
+/// Stops the first node's database `STOPS_PER_SIGNAL` times with SIGTERM and as often with SIGKILL,
+/// and prints the losses. The node's process manager restarts it each time.
 pub async fn measure(cluster: &Cluster) -> Result<(), Error> {
     let name = cluster.names().remove(0);
     let observed = cluster
@@ -67,6 +71,7 @@ async fn wait_until_healthy(
     wait_for(HEALTHY_TIMEOUT, &what, async || {
         let record = observer.observations();
         let process = record.running(name)?.instance;
+        // `u64::MAX` selects the latest probe.
         let health = record.health_at(name, u64::MAX);
         let is_ready = matches!(health, Some(Health::Healthy { .. })) && Some(process) != before;
         is_ready.then_some(process)

@@ -1,7 +1,9 @@
-//! Runs one leg of a round: a roll to the new version or back to the old one, under traffic behind
-//! HAProxy, optionally killing the leader's daemon.
+//! Runs one leg of an endurance test round. A round has two legs: a rolling update to the new
+//! version, and the return to the old one. A leg runs under traffic behind HAProxy, and may kill
+//! the leader's daemon.
 //!
-//! The observations are checked twice, by the testbed's verdicts and by its trace rules.
+//! The observations are checked twice. The testbed's verdicts compare them with the expected
+//! result, and its rules check the invariants on the trace (the recorded events of the leg).
 
 use std::time::Duration;
 
@@ -29,8 +31,8 @@ use crate::acts;
 
 /// How long to wait for a host to return to rotation, or for a new leader after a kill.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The time allowed for the cluster to settle. It exceeds the time that a `Scene` waits for its
-/// plan.
+/// The time within which the plan must end or pause. It exceeds the time that `ScenarioRun` waits
+/// for its plan.
 const REST_WITHIN_MS: u64 = 250_000;
 /// How often the journal is polled for the step at which to kill the leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
@@ -44,6 +46,7 @@ pub struct Leg<'a> {
     /// Unique within the run.
     pub name: String,
     pub order: PlanAction,
+    /// The release that every node must run afterwards.
     pub to: &'a Release,
     pub kill: Option<Kill>,
 }
@@ -143,8 +146,9 @@ fn violations(act: &ScenarioResult, trace: &Trace) -> Vec<String> {
     found
 }
 
-/// Returns true if a new term began before it was the turn of the leader's node. A busy machine can
-/// cause spontaneous elections, and the node order follows the current leader.
+/// Returns true if a new Raft term began before all nodes but the last were updated. A busy machine
+/// can cause spontaneous elections. The update order follows the current leader, so the initial
+/// leader may then not be last.
 fn leader_changed_early(records: &[Record], plan: PlanId, nodes: usize) -> bool {
     let done = |record: &&Record| matches!(&record.fact, Fact::NodeStatus { plan: of, to, .. } if *of == plan && to == "Updated");
     let last_due = records.iter().filter(done).nth(nodes.saturating_sub(2));

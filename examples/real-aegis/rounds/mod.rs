@@ -1,11 +1,12 @@
-//! The `--rounds N` endurance test. Each round rolls the cluster to the new version and back, and
-//! every second round kills the leader's daemon.
+//! The `--rounds N` endurance test. Each round has two legs: a rolling update to the new version,
+//! and the return to the old one. Every second round kills the leader's daemon.
 //!
 //! Rounds share one cluster until one of them fails. After the last round, a sample of all
 //! acknowledged writes is read back again. The test then measures how many writes the database
-//! loses if it is stopped without a drain.
+//! loses if it is stopped without first draining its clients.
 //!
-//! It prints one line per round, and a summary line in the format that the test suites use.
+//! It prints one line per round, and a summary line in the format that the test suites use (`net
+//! NAME: runs=…`).
 
 mod baseline_loss;
 mod leg;
@@ -34,7 +35,9 @@ const PRINTED_VIOLATIONS_MAX: usize = 10;
 /// Counters for one round or for the whole run.
 #[derive(Debug, Default)]
 struct Counters {
+    /// Completed updates to the new version.
     rolls: usize,
+    /// Completed returns to the old version, printed as `backs`.
     backs: usize,
     requests: usize,
     writes: usize,
@@ -42,11 +45,13 @@ struct Counters {
     lost: usize,
 }
 
+/// The totals for the summary line.
 #[derive(Debug, Default)]
 struct Tally {
     runs: usize,
     violations: usize,
     killed: usize,
+    /// Rounds in which the planned kill did not happen, printed as `not-reached`.
     not_reached: usize,
     counters: Counters,
 }
@@ -58,7 +63,8 @@ struct Fixture {
     kept: Vec<Acknowledged>,
 }
 
-/// Runs `count` rounds, starting at number `from`. Returns true if there were no violations.
+/// Runs `count` rounds, starting at number `from`. Returns true if at least one round ran and there
+/// were no violations. `keep` preserves the cluster's files even after a success.
 pub async fn run(
     tools: &Tools,
     (old, new): (&Release, &Release),
@@ -206,6 +212,8 @@ async fn roll_forward_and_back(
     Ok(())
 }
 
+/// Publishes the release `to`, and returns the request for a plan that installs it. The plan allows
+/// a downgrade.
 async fn roll_order(cluster: &Cluster, to: &Release) -> Result<PlanAction, Error> {
     let (served, url) = cluster.serve(to).await?;
     let mut plan = plan_body(cluster, &served, &url, OnNodeFailure::default());

@@ -1,5 +1,5 @@
-//! Deletes most of a round's keys after they have been read back, and keeps a sample to check at
-//! the end of the run.
+//! Deletes most of the keys that one round of the endurance test wrote, after they have been read
+//! back. A sample is kept, to be checked at the end of the run.
 //!
 //! `aegis-server` rewrites its whole key file on every write, so it would slow down if the keys
 //! accumulated.
@@ -18,7 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// One key in this many is kept.
 const KEPT_EVERY: usize = 50;
 
-/// Deletes all but a sample of `written`, and returns the sample.
+/// Deletes all but a sample of `written`, and returns the sample. `databases` maps node names to
+/// `host:port`.
 pub async fn keep_sample(
     written: Vec<Acknowledged>,
     databases: &BTreeMap<String, String>,

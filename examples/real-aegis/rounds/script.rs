@@ -1,5 +1,6 @@
-//! Derives a round's parameters from its number: how it returns to the old version, and whether and
-//! when the leader's daemon is killed.
+//! Derives the parameters of an endurance test round from its number. A round updates the cluster
+//! (the forward leg) and then restores the old version (the return leg). The parameters say how it
+//! returns, and whether and when the leader's daemon is killed.
 
 use std::fmt;
 
@@ -17,6 +18,7 @@ pub enum ReturnMethod {
 /// When to kill the leader's daemon: as a node enters `step`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Kill {
+    /// True to kill during the return leg, false during the forward leg.
     pub on_rollback: bool,
     pub step: Step,
     /// How many nodes enter the step before the one that triggers the kill.
@@ -26,6 +28,7 @@ pub struct Kill {
     pub after_successor: bool,
 }
 
+/// The parameters of one round.
 #[derive(Debug, Clone, Copy)]
 pub struct Script {
     pub number: usize,
@@ -37,6 +40,8 @@ impl Script {
     /// Returns the script for a round. Odd rounds have a kill, and 18 consecutive rounds cover each
     /// step once.
     pub fn for_round(number: usize) -> Self {
+        // Rounds come in pairs: one without a kill, then one with. Each parameter cycles with a
+        // different period, so that the combinations vary.
         let pair = number / 2;
         let kill = Step::UPDATE_STEPS
             .get(pair % Step::UPDATE_STEPS.len())

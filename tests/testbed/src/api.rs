@@ -1,7 +1,7 @@
-//! A client for the public HTTP API, authenticated with an operator's token.
+//! The testbed's client for the daemons' public HTTP API, authenticated with an operator's token.
 //!
-//! `get` and `post` try each member in turn. Writes carry an idempotency key, so they can be
-//! retried safely on another member.
+//! `get` and `post` try each cluster member in turn. Writes carry an idempotency key, so they can
+//! be retried safely on another member.
 
 use std::time::Duration;
 
@@ -86,7 +86,7 @@ impl Api {
         response.into_success(&format!("POST {path}"))
     }
 
-    /// Sends one request to one member, without retrying.
+    /// Sends one request to one member, without retrying. `key` is the idempotency key.
     pub async fn request(
         &self,
         member: &str,

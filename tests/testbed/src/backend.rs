@@ -1,5 +1,7 @@
-//! One database behind the test balancer: whether it is in rotation, its idle connections and its
-//! requests in flight. `balancer` chooses the backend for each request.
+//! One database behind the test load balancer: whether it is in rotation (receives requests), its
+//! idle connections and its requests in flight. `balancer` chooses the backend for each request.
+//!
+//! The aegis-updates daemon on the database's host drains it by responding to `/ready` with 503.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,8 +12,8 @@ use hyper::StatusCode;
 use crate::http_client;
 use crate::http_client::Connection;
 
-/// Longer than a busy daemon takes to respond, but short compared with a production drain grace
-/// period.
+/// Longer than a busy daemon takes to respond, but short compared with the time that a production
+/// drain allows a balancer to react.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The load generator has fewer clients than this, so more idle connections would never be used.

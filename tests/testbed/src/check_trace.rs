@@ -1,5 +1,5 @@
-//! `cargo xtask demo --check FILE`: checks the invariants on a saved trace, without running any
-//! daemons.
+//! `cargo xtask demo --check FILE`: checks the invariants on a saved trace (the recorded events of
+//! a test run), without running any daemons.
 
 use std::path::Path;
 
@@ -9,7 +9,8 @@ use super::rules;
 use crate::console::print_line;
 use crate::trace::Trace;
 
-/// Prints the violations of each invariant. Succeeds only if the trace is readable and has none.
+/// Prints the violations of each invariant. Returns `Exit::Reached` (exit code 0) if the trace is
+/// readable and has none, and `Exit::Internal` (exit code 1) otherwise.
 pub fn run(path: &Path) -> Exit {
     let trace = match Trace::read(path) {
         Ok(trace) => trace,

@@ -1,5 +1,7 @@
 //! `cargo xtask demo`: forms a cluster, runs the scenarios, prints the report and stops every
-//! process that it started. It exits with 0 only if every check passes.
+//! process that it started. With `--check`, it checks a recorded trace instead.
+//!
+//! The exit code is 0 (`Exit::Reached`) if every check passes, and 1 (`Exit::Internal`) otherwise.
 
 use std::path::{Path, PathBuf};
 
@@ -61,6 +63,8 @@ async fn run_demo(options: &Options) -> Result<Vec<ScenarioResult>, Error> {
     results
 }
 
+/// Runs the scenario that `--act` selects, or all four. A roll is a rolling update. Scenario d
+/// rolls one back, so it needs a completed roll first.
 async fn run_scenarios(
     cluster: &mut Cluster,
     options: &Options,

@@ -1,5 +1,5 @@
-//! The error for failures of the test harness itself. A plan that misbehaves is reported as a
-//! failed verdict instead.
+//! The error for failures of the test harness itself. If the update under test misbehaves, that is
+//! reported as a failed check (`Verdict`) instead.
 
 use std::fmt;
 

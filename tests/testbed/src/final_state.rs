@@ -1,5 +1,5 @@
-//! Collects the final readiness of each host and the traffic totals after a plan has stopped. They
-//! go into the trace along with the observations and the journal.
+//! Collects the final readiness of each host and the traffic totals after an update plan has
+//! stopped. They go into the trace, the record of a test run on which the invariants are checked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use crate::observations::{Health, Observations};
 use crate::trace::Traffic;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(60);
+/// The maximum number of failed requests to include as examples.
 const QUOTED_MAX: usize = 5;
 
 /// Returns whether each host's `/ready` responds with 200.
@@ -29,7 +30,7 @@ pub async fn ready(cluster: &Cluster, timeout: Duration) -> BTreeMap<String, boo
 }
 
 /// Waits until every host is ready and its database is healthy, or until `timeout` expires. Returns
-/// that time and each host's readiness.
+/// the time of the last check, in Unix milliseconds, and each host's readiness.
 pub async fn wait_until_settled(
     cluster: &Cluster,
     observe: impl Fn() -> Observations,
@@ -53,7 +54,7 @@ pub async fn wait_until_settled(
 }
 
 impl Traffic {
-    /// Summarizes a request log and its read-back result.
+    /// Summarizes a request log, and the result of reading back its acknowledged writes.
     pub fn summarize(log: &Log, read_back: &ReadBack) -> Self {
         let failed = log.sent.iter();
         let failed = failed.filter(|sent| matches!(sent.outcome, Outcome::Failed { .. }));

@@ -107,8 +107,9 @@ impl Drop for Haproxy {
 /// Generates a configuration that hides no failures: it has no retries and no redispatch. Health
 /// checks use HAProxy's defaults (every 2 s, fall 3, rise 2).
 ///
-/// Each server connection carries one request. A drain also waits for connections to close, so idle
-/// ones would extend it and mask the effect of `drain_grace`.
+/// Each server connection carries one request. A daemon that drains its database waits for a grace
+/// period (`drain_grace`) and then for connections to close. Idle connections would extend the
+/// drain and mask the effect of the grace period.
 fn configuration(cluster: &Cluster, port: &Port, socket: &Path, agent_interval: Millis) -> String {
     let mut text = format!(
         "global\n    stats socket {} mode 600 level user\n\

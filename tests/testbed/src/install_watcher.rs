@@ -1,5 +1,6 @@
 //! Polls each database's install path, and records the file's digest, mode and owner whenever they
-//! change. Invariant I9 is checked on the result.
+//! change. `rules::atomic_install` uses the result to check that the path always holds a complete
+//! binary (invariant I9).
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -26,6 +27,7 @@ pub struct InstallWatcher {
 type Stamp = (u64, u64, i64, i64, u32, u32, u32);
 
 impl InstallWatcher {
+    /// Starts polling. `paths` holds each database's name and install path.
     pub fn start(paths: Vec<(String, PathBuf)>, clock: Clock) -> std::io::Result<Self> {
         let (stop, stopped) = channel();
         let poller = thread::Builder::new()
@@ -36,14 +38,15 @@ impl InstallWatcher {
 
     pub fn finish(self) -> Vec<InstallPath> {
         drop(self.stop);
-        // If the thread panicked, the result is empty and the I9 rule reports the missing
-        // observations.
+        // If the thread panicked, the result is empty and `rules::atomic_install` reports the
+        // missing observations.
         self.poller.join().unwrap_or_default()
     }
 }
 
 fn run(paths: &[(String, PathBuf)], clock: Clock, stopped: &Receiver<()>) -> Vec<InstallPath> {
     let mut changes = Vec::new();
+    // The outer `None` means not polled yet, and the inner one means that the file is missing.
     let mut stamps: Vec<Option<Option<Stamp>>> = vec![None; paths.len()];
     loop {
         for ((database, path), last) in paths.iter().zip(&mut stamps) {

@@ -1,4 +1,5 @@
-//! Reads the cluster's journal (its audit log) incrementally through the API. Converts the records
+//! Reads the cluster's journal (its audit log) incrementally through the API. Each record holds one
+//! event, called a fact. This module tracks the leader of each Raft term, and converts the records
 //! into node steps for the report and into progress lines for the console.
 
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ pub struct Record {
     pub term: u64,
     /// When the leader proposed the entry, in Unix milliseconds.
     pub at_ms: u64,
-    /// The cluster's run time, which does not advance during outages.
+    /// The replicated clock, which advances only while the cluster has a quorum.
     pub run_ms: u64,
     pub actor: String,
     pub fact: Fact,
@@ -189,6 +190,8 @@ fn unix_ms(text: &str) -> Result<u64, Error> {
     Ok(u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or_default())
 }
 
+/// Returns whether a node status is the name of an update step. `StepEntered` already reports
+/// those.
 fn is_step(status: &str) -> bool {
     Step::UPDATE_STEPS.iter().any(|step| step.name() == status)
 }

@@ -3,7 +3,8 @@
 //!
 //! Keys are stored per node, so a read verifies a write only if it reaches the same node.
 //! `read_back` verifies all writes directly on each node. It runs after the load has stopped,
-//! because direct connections would delay the drain under test.
+//! because an update waits for a node's connections to close, and direct connections would delay
+//! it.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -66,6 +67,7 @@ pub enum Outcome {
 /// One request as its client saw it. Times are Unix microseconds.
 #[derive(Debug, Clone)]
 pub struct RequestRecord {
+    /// The index of the client that sent the request.
     pub connection: u32,
     pub kind: RequestKind,
     pub start_us: u64,
@@ -172,6 +174,7 @@ impl fmt::Display for RequestRecord {
     }
 }
 
+/// One simulated client with its own connection.
 struct Client {
     config: LoadConfig,
     connection: u32,

@@ -1,9 +1,10 @@
-//! Groups the journal's step events into node updates. A node update covers one node from its grant
-//! (the leader's decision to disrupt it) to its result. A rollback of the node counts as a separate
-//! update.
+//! Groups the step events in the journal (the cluster's audit log) into node updates. A node update
+//! covers one node from its grant (the leader's decision to disrupt it) to its result. A rollback
+//! of the node counts as a separate update. Staging, which downloads and verifies the binary,
+//! happens before the grant and is timed separately.
 //!
-//! Step durations come from the journal. The observer's process times separate the overhead of
-//! aegis-updates from the time that the database takes.
+//! Step durations come from the journal. The process times that the observer reads from `/proc`
+//! separate the overhead of aegis-updates from the time that the database takes.
 
 use crate::observations::{Observations, Process};
 
@@ -24,6 +25,7 @@ pub struct StepFact {
 pub struct NodeUpdate {
     pub node: String,
     pub term: u64,
+    /// Whether the node's daemon was the leader when the update started.
     pub leader: bool,
     pub begin_ms: u64,
     /// `None` if the update has not ended.
@@ -37,8 +39,8 @@ pub struct NodeUpdate {
 /// time that the database takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Overhead {
-    /// From the end of the previous update to this one's drain: the decision, any leadership
-    /// transfer, the grant and the permit.
+    /// From the end of the previous update to this one's drain. It covers any leadership transfer,
+    /// the grant, and the drain permit (the host's committed request to start draining).
     pub scheduling_ms: u64,
     /// The time in `Flushing`, `BackingUp` and `Swapping`.
     pub files_ms: u64,
@@ -111,7 +113,8 @@ pub fn node_updates(facts: &[StepFact]) -> Vec<NodeUpdate> {
                     update.end_ms = Some(fact.at_ms);
                 }
             }
-            // A result without an open update belongs to a node that needed no work.
+            // A final or pre-grant status without an open update needs no entry: the node was not
+            // disrupted.
             None if ends_update(&fact.step) => {}
             open => {
                 if let Some(update) = open {

@@ -28,8 +28,8 @@ const SCAN_EVERY: u32 = 3;
 /// The minimum pause between health probes. After a slow response the pause is as long as the
 /// response took, up to `HEALTH_PAUSE_MAX`, so that a slow database is not probed continuously.
 ///
-/// Probes run at most twice as often as a drain checks for open connections, so the drain finds
-/// moments without one of ours.
+/// Before a daemon stops a database, it drains it by waiting until no connection is open. The pause
+/// leaves gaps in which the daemon sees no probe connection.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(50);
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(1_000);
 const HEALTH_PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -120,6 +120,7 @@ impl ProcessWatcher {
                 .map(|database| database.data_dir.clone())
                 .collect(),
         );
+        // Maps each live process to its index in `Observations::processes`.
         let mut alive: BTreeMap<ProcessInstance, usize> = BTreeMap::new();
         let mut hashing = Vec::new();
         let mut last_scan_ms = None;
@@ -158,7 +159,8 @@ impl ProcessWatcher {
     }
 
     /// Records a new process. Opens its executable immediately, because the process may exit soon,
-    /// and hashes it on another thread.
+    /// and hashes it on another thread. Returns the process's index in the observations, and that
+    /// thread.
     fn record_start(
         &self,
         database: &str,

@@ -1,4 +1,5 @@
-//! The test cluster's download server, which serves a directory of releases over HTTP.
+//! The test cluster's download server (the origin), which serves a directory of releases over HTTP.
+//! Tests can count the bytes served and stall selected downloads.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ pub struct Origin {
     address: SocketAddr,
     directory: PathBuf,
     sent: Arc<AtomicU64>,
-    /// Downloads are blocked while the file name contains this string.
+    /// Downloads of files whose name contains this string wait until it changes.
     held: watch::Sender<Option<String>>,
     server: JoinHandle<()>,
 }
@@ -78,7 +79,7 @@ impl Origin {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Blocks downloads of files whose name contains `part`. `None` releases them.
+    /// Stalls downloads of files whose name contains `part`. `None` lets them continue.
     pub fn block_downloads(&self, part: Option<&str>) {
         self.held.send_replace(part.map(str::to_owned));
     }

@@ -1,4 +1,4 @@
-//! Starts plans and rollbacks through the API, as an operator would.
+//! Starts update plans and rollbacks through the API, as an operator would.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use super::wait::wait_for;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Api {
-    /// Creates a plan and executes it, retrying while a safety check blocks it. `key` is the
-    /// idempotency key.
+    /// Creates a plan and executes it. A failed execute request is retried until the timeout,
+    /// because a safety check may block the plan briefly. `key` is the idempotency key.
     pub async fn start_plan(&self, body: &Value, key: &str) -> Result<PlanId, Error> {
         let plan = plan_id(self.post("/plan", body, key, START_TIMEOUT).await?)?;
         let mut tries = 0;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
-/// How long a new process is rechecked. Until it calls `exec` it shows its parent's command line,
-/// which lasts far less than this.
+/// How long a process that does not match is rechecked. Between `fork` and `exec`, a new database
+/// shows its parent's command line, but only for far less than this.
 const SETTLED_AFTER_MS: u64 = 1_000;
 
 /// The subcommand of the built-in supervisor. Its command line may repeat the database's arguments,
@@ -117,6 +117,7 @@ pub fn digest(mut file: File) -> io::Result<String> {
     Ok(hex::encode(hasher.finalize()))
 }
 
+/// Returns whether a command line belongs to a database that uses `data_dir`.
 fn runs_on(arguments: &[&str], data_dir: &Path) -> bool {
     let is_dir = |text: &str| Path::new(text) == data_dir;
     let named = arguments.windows(2).any(|pair| {

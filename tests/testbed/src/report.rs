@@ -1,4 +1,6 @@
-//! Renders scenario results as a text report for operators. The checks themselves are in `verdict`.
+//! Renders scenario results as a text report for operators. A scenario is one update plan run under
+//! client load. The report shows its node order, step durations, database processes, traffic and
+//! checks. The checks themselves are in `verdict`.
 
 use std::fmt::Write;
 
@@ -8,7 +10,8 @@ use super::verdict::{check_all, short_digest};
 use crate::node_updates::{NodeUpdate, node_updates, overhead, staging_ms};
 use crate::scenario_result::ScenarioResult;
 
-/// The steps that get a column, in execution order.
+/// The update steps that get a column, in execution order. `Soaking` is the final period in which
+/// the updated node is monitored.
 const STEPS: [&str; 8] = [
     "Draining",
     "Flushing",

@@ -1,6 +1,6 @@
-//! Polls a plan's status through the public API, rotating through the members. Records status
-//! changes and the periods in which no member responded. It does not read the journal, so it sees
-//! only what any client would.
+//! Polls an update plan's status through the public API, rotating through the members. Records
+//! status changes and the periods in which no member responded successfully, as events for the test
+//! run's trace. It does not read the cluster's audit log, so it sees only what any client would.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -8,8 +8,8 @@ use super::{balancer, load};
 use crate::node_updates::StepFact;
 use crate::observations::Observations;
 
-/// Everything that the journal, the clients, the balancer and the observer recorded during one
-/// scenario.
+/// Everything that the journal (the cluster's audit log), the clients, the load balancer and the
+/// process observer recorded during one scenario.
 #[derive(Debug, Clone)]
 pub struct ScenarioResult {
     pub name: String,
@@ -18,6 +18,7 @@ pub struct ScenarioResult {
     pub to_ms: u64,
     /// The plan's final status.
     pub status: String,
+    /// The journal events in which a node entered a step or status.
     pub facts: Vec<StepFact>,
     /// The node whose daemon was the leader when the plan started.
     pub initial_leader: Option<String>,

@@ -1,6 +1,7 @@
-//! Runs one scenario: starts a plan through the public API and follows it in the journal. The load
-//! generator and the observer run from before the plan's first step until after its last. Callers
-//! such as `scenarios` inject any faults.
+//! Runs one scenario: starts an update plan through the public API and follows it in the journal
+//! (the cluster's audit log). The load generator and the observer of the database processes run
+//! from before the plan's first step until after its last. Callers such as `scenarios` inject any
+//! faults.
 
 use std::time::Duration;
 
@@ -22,8 +23,8 @@ use crate::node_updates::StepFact;
 use crate::observations::{Health, Observations};
 use crate::scenario_result::{Expected, ScenarioResult};
 
-/// The load must reach 200 requests per second on at least 8 connections. The configured values are
-/// higher because each connection waits for its response, so 8 would fall short on a busy machine.
+/// The load must reach `RATE_MIN_PER_S`. The configured rate is higher and uses many connections,
+/// because each connection waits for its response and a few would fall short on a busy machine.
 pub const RATE_PER_S: u32 = 240;
 pub const CONNECTIONS: u32 = 24;
 pub const RATE_MIN_PER_S: f64 = 200.0;
@@ -46,7 +47,9 @@ pub struct ScenarioSpec {
     pub name: String,
     pub title: String,
     pub action: PlanAction,
+    /// Suppresses the progress output.
     pub quiet: bool,
+    /// One in this many requests is a write.
     pub write_every: u64,
 }
 
@@ -66,7 +69,7 @@ impl ScenarioSpec {
 /// The request that starts a scenario's plan.
 #[derive(Debug, Clone)]
 pub enum PlanAction {
-    /// `POST /plan` with this body, then `/execute`.
+    /// A rolling update: `POST /plan` with this body, then `/execute`.
     Roll(Value),
     /// `POST /plans/{id}/rollback` for a finished plan.
     Rollback(PlanId),
@@ -287,6 +290,7 @@ impl ScenarioRun {
 pub async fn wait_all_healthy(cluster: &Cluster, observer: &Observer) -> Result<(), Error> {
     let healthy = |name: &String| {
         let record = observer.observations();
+        // `u64::MAX` selects the latest probe.
         let health = record.health_at(name, u64::MAX);
         matches!(health, Some(Health::Healthy { .. })) && record.running(name).is_some()
     };

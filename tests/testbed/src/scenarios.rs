@@ -1,5 +1,5 @@
-//! The demo's four scenarios. Each runs one plan on a live cluster, may inject a fault, and defines
-//! the expected result.
+//! The demo's four scenarios. Each runs one plan for a roll (rolling update) or a rollback on a
+//! live cluster, may inject a fault, and defines the expected result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +23,8 @@ use crate::scenario_run::{CONNECTIONS, PlanAction, RATE_MIN_PER_S, ScenarioRun, 
 const REQUESTS_MIN: usize = 1_000;
 /// Slightly under half of `REQUESTS_MIN`, because every second request is a write.
 const WRITES_MIN: usize = 400;
-/// How long to wait for a node to enter a step, including staging and a leadership transfer.
+/// How long to wait for a node to enter a step, including the download of the binary and a
+/// leadership transfer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A finished scenario and the plan that it ran.

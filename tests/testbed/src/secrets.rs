@@ -1,6 +1,8 @@
-//! Checks that secrets do not leak (invariant I23). Collects a cluster's tokens and private keys,
-//! then searches for them in logs, stores, metrics, API responses and the errors for rejected
-//! requests.
+//! Checks that secrets do not leak. Collects a cluster's tokens and private keys, then searches for
+//! them in logs, stores, metrics, API responses and the errors for rejected requests. It also tries
+//! to create tokens without the admin role.
+//!
+//! The results are trace events, on which `rules::access_control` checks invariant I23.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -111,6 +113,7 @@ impl Secrets {
                 format!("{UNAUTHORIZED_PREFIX}-{number}"),
             );
             let (member, body) = (
+                // Rotate through the three members.
                 &api.members[number % 3],
                 json!({ "role": "admin", "id": id }),
             );
@@ -155,6 +158,7 @@ fn contains(bytes: &[u8], secret: &[u8]) -> bool {
     memchr::memmem::find(bytes, secret).is_some()
 }
 
+/// Returns whether `text` is an API token (`aut_`) or a join token (`auj_`).
 fn is_token(text: &str) -> bool {
     text.starts_with("aut_") || text.starts_with("auj_")
 }
@@ -162,6 +166,7 @@ fn is_token(text: &str) -> bool {
 /// Returns a substring of a token or PEM private key that is both secret and unique to it.
 fn secret_part(text: &str) -> Option<&str> {
     if is_token(text) {
+        // The 64 hex digits after the prefix.
         return text.get(4..68);
     }
     // Skip the algorithm identifier at the start of a key, and the public key that may follow the

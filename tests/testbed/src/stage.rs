@@ -1,5 +1,6 @@
-//! Helpers that the end-to-end tests share: forming a cluster, running the CLI on a host, and
-//! waiting for journal facts.
+//! Helpers that the end-to-end tests share. They form and reconfigure a cluster, run the CLI on a
+//! host, signal processes, remove members, and wait for facts (events in the journal, the cluster's
+//! audit log). Some read the status of a scope, which is a named group of nodes.
 
 use std::path::PathBuf;
 use std::process::Output;
@@ -26,7 +27,9 @@ use crate::timings::Timings;
 /// The default timeout for waits. Daemons and databases start within seconds, but the machine may
 /// be loaded.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Flags that shorten a roll's waits, whose defaults are meant for production balancers.
+/// Flags that shorten the waits of `roll` (a rolling update), whose defaults are meant for
+/// production. `--soak` is how long an updated node is monitored. The other two give a load
+/// balancer time to notice that a node has left or returned to rotation.
 pub const FAST_ROLL_FLAGS: [&str; 6] = [
     "--soak",
     "1s",
@@ -35,7 +38,8 @@ pub const FAST_ROLL_FLAGS: [&str; 6] = [
     "--ready-settle",
     "300ms",
 ];
-/// The journal polling interval. A principal is limited to 50 requests per second.
+/// The journal polling interval, which stays below the API's limit of 50 requests per second per
+/// caller.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// How many journal records to show after a timeout.
 const RECORDS_SHOWN: usize = 40;
@@ -86,8 +90,8 @@ pub async fn wait_all_healthy(cluster: &Cluster, observer: &Observer) {
     healthy.unwrap_or_else(|why| panic!("{why}"));
 }
 
-/// Waits for the first record from index `begin` on whose fact matches. On a timeout, the error
-/// lists the last records.
+/// Waits for the first record from index `begin` on whose fact satisfies `predicate`. On a timeout,
+/// the error lists the last records.
 pub async fn wait_for_fact(
     journal: &mut Journal,
     begin: usize,
@@ -111,8 +115,8 @@ pub async fn wait_for_fact(
     }
 }
 
-/// Replaces `lines` in each host's configuration file with the result of `instead`, and restarts
-/// its daemon.
+/// Replaces `lines` in each host's configuration file with the result of `replacement`, and
+/// restarts its daemon.
 pub async fn configure(cluster: &mut Cluster, lines: &str, instead: impl Fn(&Host) -> String) {
     for name in cluster.names() {
         let host = cluster.host_mut(&name).unwrap();
@@ -127,7 +131,7 @@ pub async fn configure(cluster: &mut Cluster, lines: &str, instead: impl Fn(&Hos
         cluster.start_daemon(&name).unwrap();
         cluster.wait_for_api(&name).await.unwrap();
     }
-    // A roll cannot start while a member is still being promoted to voter.
+    // A rolling update cannot start while a member is still being promoted to voter.
     wait_for(WAIT_TIMEOUT, "all vote", async || {
         let seen = cluster.api.get("/cluster", WAIT_TIMEOUT).await.ok()?;
         let all = seen["voters"].as_array()?.len() == cluster.hosts.len();
@@ -184,8 +188,9 @@ pub async fn scope_status(cluster: &Cluster, name: &str) -> Scope {
     scopes.find(|scope| scope.name.as_str() == name).unwrap()
 }
 
-/// Waits until the scope `all` is idle, then asserts that it runs the old release and reports this
-/// failure class. The runbook for a failed rollout ends with the same check.
+/// Waits until the scope `all` is idle, then asserts that it runs only the old release
+/// (`Residency::LegacyOnly`) and reports this failure class. The runbook for a failed rollout ends
+/// with the same check.
 pub async fn assert_rolled_back(cluster: &Cluster, class: Class) {
     let scope = wait_for(WAIT_TIMEOUT, "nothing is under way", async || {
         Some(scope_status(cluster, "all").await)
@@ -207,6 +212,7 @@ pub async fn remove_member(cluster: &Cluster, name: &str) {
     wait_for(WAIT_TIMEOUT, "it is removed", async || {
         let removed = cluster
             .api
+            // "remove" is the idempotency key.
             .request(&member, "DELETE", &path, None, Some("remove"));
         removed.await.ok()?.status.is_success().then_some(())
     })

@@ -7,15 +7,23 @@ use aegis_updates_core::base::duration::Millis;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timings {
+    /// The Raft heartbeat interval, followed by the bounds of the election timeout.
     pub heartbeat: Millis,
     pub election_min: Millis,
     pub election_max: Millis,
+    /// How long a loss of quorum is tolerated.
     pub quorum_loss_grace: Millis,
+    /// The time that a load balancer gets to notice that a node is no longer ready.
     pub drain_grace: Millis,
+    /// The time that a load balancer gets to notice that a node is ready again.
     pub ready_settle: Millis,
+    /// How long a restarted database may take to become healthy with the new version.
     pub verify: Millis,
+    /// How long a restarted database may take to rejoin its peers.
     pub rejoin: Millis,
+    /// How long an updated node is monitored before it counts as updated.
     pub soak: Millis,
+    /// How long a database may be unhealthy before its update fails.
     pub health_grace: Millis,
     /// How long the demo waits before it restarts a killed daemon.
     pub daemon_down: Millis,

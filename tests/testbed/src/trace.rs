@@ -1,9 +1,10 @@
 //! The trace format. A trace holds everything that was observed in a run with real daemons, so that
-//! `rules` can check it, also later from a file. The file is in JSON Lines format: a header, then
-//! one event per line.
+//! `rules` can check the invariants on it, also later from a file. The file is in JSON Lines
+//! format: a header, then one event per line. The key `line` holds the kind of event, and
+//! `serde(rename)` gives the names in the file that differ from those in the code.
 //!
-//! Times come from the run's monotonic `Clock`, except that journal facts keep the leader's
-//! timestamps.
+//! Times come from the run's monotonic `Clock`, except that journal facts (events from the
+//! cluster's audit log) keep the leader's timestamps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,7 @@ pub const FORMAT: u32 = 1;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Header {
     pub format: u32,
+    /// A description of the cluster, for readers of the file.
     pub cluster: String,
     pub nodes: Vec<String>,
     pub max_unavailable: usize,
@@ -64,7 +66,8 @@ pub enum TraceEvent {
     Gap {
         ms: u64,
     },
-    /// The log index at which a state snapshot raised its write fence, as reported by the API.
+    /// The log index at which a state snapshot raised its write fence, as reported by the API. The
+    /// fence blocks changes to operator-managed state until the snapshot ends.
     Fence {
         snapshot: SnapshotId,
         index: u64,
@@ -75,23 +78,23 @@ pub enum TraceEvent {
         token: String,
         status: u16,
     },
-    /// A cache invalidation was acknowledged. The time is in microseconds, because the next request
-    /// follows immediately.
+    /// A cache invalidation was acknowledged, so values of `key` from before the cache epoch
+    /// `epoch` (a counter) are stale. The time is in microseconds, because the next request follows
+    /// immediately.
     #[serde(rename = "floor")]
     CacheInvalidated {
         at_us: u64,
         key: String,
         epoch: u64,
     },
-    /// A member served a cached value from this cache epoch, for a request sent at `asked_us`.
+    /// A member served a cached value from this cache epoch, for a request sent at `requested_us`.
     Served {
         asked_us: u64,
         member: String,
         key: String,
         epoch: u64,
     },
-    /// A client requested a rollback of a finished plan. `refused` is the error code if it was
-    /// rejected.
+    /// A client requested a rollback of a finished plan. `error_code` is set if it was rejected.
     #[serde(rename = "back")]
     RollbackRequested {
         plan: PlanId,
@@ -146,7 +149,7 @@ pub struct FactEntry {
     pub index: u64,
     pub ordinal: u32,
     pub term: u64,
-    /// The cluster's run time, which does not advance during outages.
+    /// The replicated clock, which advances only while the cluster has a quorum.
     #[serde(default)]
     pub run_ms: u64,
     #[serde(default)]

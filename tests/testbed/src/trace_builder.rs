@@ -1,4 +1,6 @@
-//! Builds a trace from the observer's data and the journal.
+//! Builds a trace, the record of a test run on which the invariants are checked. The inputs are the
+//! observer's data about database processes, and the facts (events) in the journal, the cluster's
+//! audit log.
 
 use super::journal;
 use crate::observations::{Health, Observations};
@@ -34,8 +36,8 @@ impl Trace {
         });
     }
 
-    /// Adds journal records. Pass the journal from its beginning, because the rules need the early
-    /// facts about members and their rollback targets.
+    /// Adds journal records. Pass the journal from its beginning, because the checks need the early
+    /// facts about members and the binaries that they saved for rollback.
     pub fn add_facts(&mut self, records: &[journal::Record]) {
         let entries = records.iter().map(|record| {
             TraceEvent::Fact(FactEntry {

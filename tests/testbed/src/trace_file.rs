@@ -1,4 +1,5 @@
-//! Writes and reads trace files. Parse errors include the line number.
+//! Writes and reads trace files, which hold the recorded events of a test run as JSON Lines: a
+//! header, then one event per line. Parse errors include the line number.
 
 use std::fs;
 use std::io::Write;

@@ -1,4 +1,6 @@
-//! Queries on a trace, used by the invariant checks in `rules`.
+//! Queries on a trace (the recorded events of a test run), used by the invariant checks in `rules`.
+//! Facts are the events from the journal, the cluster's audit log. The checked time range starts at
+//! `header.from_ms`.
 
 use std::collections::BTreeSet;
 

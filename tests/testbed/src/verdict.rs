@@ -1,5 +1,7 @@
-//! Checks a scenario's result against its expectations, with one function per check. `report`
-//! prints the verdicts.
+//! Checks the result of a scenario (one update plan run under client load) against its
+//! expectations, with one function per check. `report` prints the verdicts.
+//!
+//! A control run disables a protection on purpose, so it tolerates failed requests and lost writes.
 
 use std::collections::BTreeSet;
 
@@ -180,6 +182,7 @@ fn load_was_sufficient(scenario: &ScenarioResult) -> Verdict {
         .is_some_and(|(first, fact)| first.start_us <= fact)
         && last
             .zip(facts().max())
+            // The journal's timestamps have a resolution of 1 ms.
             .is_some_and(|(last, fact)| last.end_us + 1_000 >= fact);
     let expected = &scenario.expected;
     let ok = scenario.load.sent.len() >= expected.requests_min
@@ -354,8 +357,8 @@ fn observer_coverage(scenario: &ScenarioResult) -> Verdict {
     }
 }
 
-/// Combines a check on each database into one verdict. `check` returns whether it passed, the
-/// observed value and the expected value.
+/// Combines a check on each database into one verdict, whose name the caller fills in. `check`
+/// returns whether it passed, the observed value and the expected value.
 fn each_database(
     scenario: &ScenarioResult,
     check: impl Fn(&str, &ExpectedDatabase) -> (bool, String, String),

@@ -1,5 +1,5 @@
-//! Tests for `verdict`. Each case introduces one defect into a passing scenario result, and expects
-//! the matching check to fail.
+//! Tests for `verdict`, which checks the result of a demo scenario. Each case introduces one defect
+//! into a passing result, and expects the matching check to fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +14,7 @@ use crate::scenario_result::{
     Expected, ExpectedDatabase, FailurePolicy, ScenarioResult, UpdateOrder,
 };
 
+/// The digests of the old and the new binary.
 const OLD: &str = "aaaaaaaaaaaaaaaaaaaaaaaa";
 const NEW: &str = "bbbbbbbbbbbbbbbbbbbbbbbb";
 
@@ -151,6 +152,7 @@ fn process(
     }
 }
 
+/// Returns a health change. A `version` of `None` means unreachable.
 fn change(at_ms: u64, database: &str, version: Option<&str>) -> HealthChange {
     let health = match version {
         Some(version) => Health::Healthy {
@@ -252,6 +254,7 @@ fn each_defect_fails_its_check() {
         }
         let found = failed_checks(&result);
         assert!(found.contains(&what), "{what} is not among {found:?}");
+        // The `availability` defect leaves databases down at the end, which also fails `versions`.
         let also: Vec<_> = found
             .iter()
             .filter(|found| **found != what && **found != "versions")

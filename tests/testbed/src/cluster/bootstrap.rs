@@ -1,5 +1,9 @@
 //! Bootstraps a test cluster with the commands that an operator uses: `cluster init` on the first
-//! host, `cluster join` with a join token on the others, and `serve` on all.
+//! host, `cluster join` with a join token on the others, and `serve` on all. Also queries the
+//! cluster's leader and waits for a daemon's API.
+//!
+//! The database is usually the reference node, a small stand-in. The origin is the download server
+//! from which hosts fetch releases.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -173,6 +177,7 @@ impl Cluster {
         self.cli(host, &arguments).await.map(drop)
     }
 
+    /// Runs the CLI on a host and parses its output as JSON. Fails if the command fails.
     async fn cli(&self, host: &Host, arguments: &[&str]) -> Result<Value, Error> {
         let output = host.run(self.tools.command(), arguments).await?;
         if !output.status.success() {
@@ -202,6 +207,7 @@ impl Cluster {
         exit_message.map_or(Ok(()), |why| Err(Error(why)))
     }
 
+    /// Returns the number of Raft voters, or 0 if the request fails.
     async fn voters(&self) -> usize {
         let cluster = self.fetch_cluster().await;
         cluster.map_or(0, |cluster| cluster.voters.len())

@@ -1,5 +1,5 @@
-//! Kills every process of a test cluster, including supervisors and databases, which outlive their
-//! daemons by design.
+//! Kills every process of a test cluster. This includes the databases and their supervisor
+//! processes, which outlive their daemons by design.
 //!
 //! A process belongs to the cluster if its command line, executable or working directory refers to
 //! the cluster's own temporary directory.
@@ -13,7 +13,8 @@ use rustix::process::{Pid, Signal, kill_process};
 /// be needed.
 const ROUNDS_MAX: u32 = 100;
 
-/// Sends SIGKILL to every process that uses `root`, and repeats until `/proc` lists none.
+/// Sends SIGKILL to every process that uses `root`, and repeats until `/proc` lists none or
+/// `ROUNDS_MAX` is reached.
 pub fn kill_processes_under(root: &Path) {
     for _ in 0..ROUNDS_MAX {
         let found = processes_under(root);

@@ -18,7 +18,8 @@ use super::super::ports::Port;
 use super::super::timings::Timings;
 use super::super::{backend, observer};
 
-/// The allocator settings of the files in `deploy`.
+/// The glibc allocator settings that the service definitions in `deploy/` use, so that test daemons
+/// use memory as deployed ones do.
 const ALLOCATOR: [(&str, &str); 3] = [
     ("MALLOC_ARENA_MAX", "2"),
     ("MALLOC_MMAP_THRESHOLD_", "131072"),
@@ -29,8 +30,11 @@ const ALLOCATOR: [(&str, &str); 3] = [
 #[derive(Debug)]
 pub struct Ports {
     pub api: Port,
+    /// For Raft and other traffic between daemons.
     pub members: Port,
+    /// For `/ready` and `/metrics`.
     pub probes: Port,
+    /// For HAProxy's agent check.
     pub agent_check: Port,
     pub database: Port,
 }
@@ -161,6 +165,8 @@ impl Host {
             node: config::Node {
                 name: name.map_err(|why| Error(format!("invalid host name: {why}")))?,
                 zone: None,
+                // Do not join as observe-only, so that the daemon manages its database from the
+                // start.
                 joins_watched: false,
                 control_socket: self.directory.join("control.sock"),
                 data_dir,
@@ -190,6 +196,7 @@ impl Host {
             timeouts: config::Timeouts::default(),
             database: self.database(timings, peers),
             origins: FetchConfig {
+                // How often the leader polls the release repository.
                 look_every: Some(timings.release_poll_interval),
                 ..FetchConfig::default()
             },
@@ -265,8 +272,8 @@ impl Host {
             .stdin(Stdio::null())
             .stdout(log()?)
             .stderr(log()?)
-            // A separate process group keeps Ctrl-C from reaching the daemon. The driver handles
-            // it.
+            // A separate process group keeps Ctrl-C from reaching the daemon. The test program
+            // handles the signal and cleans up.
             .process_group(0)
             .spawn()
             .map_err(Error::io("start the daemon on", &self.name))?;

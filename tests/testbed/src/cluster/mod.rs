@@ -132,7 +132,7 @@ impl Cluster {
         Ok((release, origin.url(name)))
     }
 
-    /// Copies an existing release to the download server, and returns it with its URL.
+    /// Copies an existing release to the download server, and returns the copy with its URL.
     pub async fn serve(&self, release: &Release) -> Result<(Release, String), Error> {
         let Some(origin) = &self.origin else {
             return Err(Error("the download server is stopped".to_owned()));

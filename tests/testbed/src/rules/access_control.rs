@@ -1,5 +1,8 @@
-//! I23: a request without the required role changes nothing, and no searched location contains a
-//! secret.
+//! Checks invariant I23 on a trace (the recorded events of a test run): a request without the
+//! required role changes nothing, and no secret leaks.
+//!
+//! The `secrets` module produces the events. It searches logs, stores and responses for secrets,
+//! and tries to create tokens without the admin role.
 
 use crate::trace::{Trace, TraceEvent};
 

@@ -1,8 +1,10 @@
-//! I16: an update starts only with the required approvals.
+//! Checks invariant I16 on a trace (the recorded events of a test run): an update starts only with
+//! the required approvals.
 //!
 //! They must come from distinct keys and unrevoked tokens, and not from the plan's author. Each
-//! must be a valid signature over the plan's revision and digest. Expiry is not checked, because
-//! the journal does not record it.
+//! must be a valid signature over the plan's revision and digest. If the plan touches a scope (a
+//! named group of nodes), every approver of that scope must approve too, except the author. Expiry
+//! is not checked, because the journal (the cluster's audit log) does not record it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +20,9 @@ use crate::trace::Trace;
 #[derive(Default)]
 struct ApprovalState<'a> {
     needed: usize,
+    /// The public key of each unrevoked token that has one, by token ID.
     keys: BTreeMap<&'a str, &'a Base64>,
+    /// The nodes and the approvers of each scope, by scope name.
     scopes: BTreeMap<&'a NodeName, (&'a BTreeSet<NodeName>, &'a BTreeSet<String>)>,
     /// The author and revision of each update plan.
     updates: BTreeMap<PlanId, (&'a str, u64)>,
@@ -56,6 +60,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
             } => {
                 state.updates.entry(*plan).and_modify(|(author, revision)| {
                     *revision += 1;
+                    // An edit that changes the binary makes the editor the author.
                     if *other_file {
                         *author = entry.actor.strip_prefix("token ").unwrap_or_default();
                     }
@@ -97,6 +102,7 @@ impl ApprovalState<'_> {
             let is_valid = verify_signature(key, statement.as_bytes(), signature.as_bytes());
             (by != author && matches_plan && is_valid).then_some((key, by.as_str()))
         });
+        // Collecting by key first counts each key only once.
         let given: BTreeSet<&str> = BTreeMap::from_iter(good).into_values().collect();
         let about = trace.all_facts().map(|entry| entry.fact.about());
         let nodes: BTreeSet<&NodeName> = about

@@ -1,8 +1,10 @@
-//! I8: no step takes effect twice.
+//! Checks invariant I8 on a trace (the recorded events of a test run): no step takes effect twice.
 //!
-//! A node's generation (a counter that increases with each instruction from the leader) and its
-//! permit attempts only increase, and each generation has one result. Without faults, an update to
-//! a working release starts the database only once.
+//! Each instruction from the leader to a node has a generation, a per-node counter. A grant is the
+//! instruction to update or roll back. A permit is the host's committed request to drain, restart
+//! or start its database, and has an attempt number. Generations and attempt numbers only increase,
+//! and each generation has one result (`Fact::Answered`). Without faults, an update to a working
+//! release starts the database only once.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +28,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
     found
 }
 
+/// Checks one journal fact (an audit log event) against the state before it.
 pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
     match fact {
         Fact::Granted {
@@ -82,8 +85,8 @@ pub fn check_generations_increase<'a>(
     result
 }
 
-/// Checks that an action took effect at most `allowed` times in one generation. An isolated host is
-/// allowed one more, because it may restore its database on its own.
+/// Checks that an action took effect at most `allowed` times in one generation. A host that is
+/// isolated from the cluster is allowed one more, because it may restore its database on its own.
 pub fn check_effect_count(
     what: &str,
     times: u32,
@@ -128,6 +131,7 @@ fn check_start_count(trace: &Trace, answered: &FactEntry) -> Option<String> {
             && (from_ms..=answered.at_ms).contains(&process.started_ms)
     });
     let count = u32::try_from(within.count()).unwrap_or(u32::MAX);
+    // One start is allowed, and `false` grants no extra start for isolation.
     check_effect_count(&format!("a start of {node} by {plan}"), count, 1, false).err()
 }
 

@@ -1,5 +1,6 @@
-//! I9: the install path always holds a complete old or new binary, with its original mode and
-//! owner. A path that was never observed also counts as a violation.
+//! Checks invariant I9 on a trace (the recorded events of a test run): a database's install path
+//! always holds a complete old or new binary, with its original mode and owner. A path that was
+//! never observed also counts as a violation.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
-//! I20: after any member has acknowledged a cache invalidation, no member serves a value from
-//! before that key's minimum cache epoch.
+//! Checks invariant I20 on a trace (the recorded events of a test run): after any member has
+//! acknowledged a cache invalidation, no member serves a stale value.
+//!
+//! Each cached value carries a cache epoch, a counter that only increases. An invalidation sets the
+//! minimum epoch that may be served for a key.
 
 use crate::trace::{Trace, TraceEvent};
 
@@ -21,7 +24,8 @@ pub fn check(trace: &Trace) -> Vec<String> {
     stale.collect()
 }
 
-/// Returns the highest epoch at which the key had been invalidated by `asked_us`.
+/// Returns the highest epoch at which the key had been invalidated by the time `requested_us`, or 0
+/// if it had not been.
 fn min_epoch(trace: &Trace, wanted_key: &str, asked_us: u64) -> u64 {
     let epochs = trace.events.iter().filter_map(|line| match line {
         TraceEvent::CacheInvalidated { at_us, key, epoch }

@@ -1,5 +1,8 @@
-//! I18: acknowledged writes are never lost, and no client request fails unless a fault or a bad
-//! release takes down a serving database.
+//! Checks invariant I18 on a trace (the recorded events of a test run): acknowledged writes are
+//! never lost, and no client request fails unless a fault or a bad release takes down a serving
+//! database.
+//!
+//! A run without traffic, or in which some writes were not read back, also counts as a violation.
 
 use crate::trace::{Trace, TraceEvent};
 

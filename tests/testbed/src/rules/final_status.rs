@@ -1,4 +1,5 @@
-//! I10: a plan's final status matches the observed processes.
+//! Checks invariant I10 on a trace (the recorded events of a test run): an update plan's final
+//! status matches the observed processes.
 //!
 //! `Completed` requires the plan's version and binary on every node, and `RolledBack` requires the
 //! binary on none. Mixed versions are allowed only with `Failed` or `Cancelled`, and the API must
@@ -53,6 +54,7 @@ fn ended(trace: &Trace, rest: &FinalState, plan: &Plan) -> Vec<String> {
     found
 }
 
+/// Returns the digest of the binary that each database ran at `at_ms`, by name.
 fn running_at(trace: &Trace, at_ms: u64) -> BTreeMap<&str, &str> {
     let alive = trace.processes().filter(|process| {
         process.started_ms <= at_ms && process.ended_ms.is_none_or(|end| end > at_ms)

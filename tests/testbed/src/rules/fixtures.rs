@@ -1,5 +1,13 @@
-//! Fixtures for testing the rules: a synthetic trace of a correct update, and constructors for
-//! events that make it violate an invariant.
+//! Fixtures for testing the invariant checks: a synthetic trace (the recorded events of a test run)
+//! of a correct update, and constructors for events that make it violate an invariant.
+//!
+//! Most events are journal facts, the entries of the cluster's audit log. The leader grants a
+//! node's update, which gives the node a slot (the right to be down) and a new generation (a
+//! per-node counter). The host then obtains a permit to drain and one to restart, and reports its
+//! result (`Fact::Answered`).
+//!
+//! In the constructors, `index` is the Raft log index and `number` is the generation. Added facts
+//! are in term 2, the last term of `valid_trace`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +76,8 @@ fn members() -> Vec<TraceEvent> {
         .collect()
 }
 
-/// Returns the journal, process, health and install path events of one node's update.
+/// Returns the journal, process, health and install path events of one node's update. `position` is
+/// the node's place in the update order, and `leader` is the leader's member ID.
 fn node_update(plan: PlanId, position: u64, name: &str, term: u64, leader: u64) -> Vec<TraceEvent> {
     let (index, ms) = (10 + 10 * position, 3_000 + 700 * position);
     let generation = generation(1);
@@ -127,6 +136,8 @@ pub fn health_sample(name: &str, healthy: bool) -> Evidence {
     }
 }
 
+/// Returns a grant by member 2 that gives the node a slot. `evidence` holds the health samples on
+/// which it is based.
 pub fn granted(
     index: u64,
     name: &str,
@@ -209,6 +220,7 @@ pub fn process(name: &str, started_ms: u64, ended_ms: Option<u64>, sha256: &str)
     })
 }
 
+/// Returns a health change. A `version` of `None` means unhealthy.
 pub fn health(at_ms: u64, name: &str, version: Option<&str>) -> TraceEvent {
     TraceEvent::Health {
         at_ms,

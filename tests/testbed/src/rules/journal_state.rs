@@ -1,6 +1,10 @@
-//! The cluster state that per-fact rules need, as it was just before a journal fact. A suite that
-//! sees only the journal rebuilds it by applying every fact from the first. A suite that sees the
-//! real state can fill it in directly.
+//! The cluster state just before a journal fact (an event in the cluster's audit log), for the
+//! invariant checks that evaluate one fact at a time. A test suite that sees only the journal
+//! rebuilds it by applying every fact from the first. A suite that sees the real state can fill it
+//! in directly.
+//!
+//! A grant is the leader's decision to update or roll back a node. A permit is the host's committed
+//! request to drain, restart or start its database. `Fact::Answered` is the host's result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +23,7 @@ pub struct JournalState {
     /// Current and former members. Removed nodes are kept because a name's generations continue if
     /// it rejoins.
     pub nodes: BTreeMap<NodeName, Node>,
-    /// The latest term in which a leadership transfer failed.
+    /// The latest term in which a leadership transfer (handoff) failed.
     pub handoff_failed_in: Option<u64>,
     /// The number of voters, or `None` until the journal has recorded a membership change.
     pub voters: Option<usize>,
@@ -27,8 +31,8 @@ pub struct JournalState {
     pub plan_versions: BTreeMap<PlanId, String>,
     /// The versions that no plan may install.
     pub quarantined: BTreeSet<String>,
-    /// The plans for which an operator has overridden the check for other unhealthy or unknown
-    /// nodes.
+    /// The plans for which an operator has overridden `Gate::Outsiders`, the safety check for other
+    /// unhealthy or unknown nodes.
     pub outsiders_overridden: BTreeSet<PlanId>,
 }
 
@@ -37,8 +41,8 @@ pub struct JournalState {
 pub struct Node {
     /// `None` if the node has been removed.
     pub member: Option<MemberId>,
-    /// `Some` while the node holds a slot (one unit of `max_unavailable`). The value is whether it
-    /// was healthy when granted.
+    /// `Some` while the node holds a slot, the right to be down for an update. The value is whether
+    /// the node was healthy when it got the slot.
     pub slot: Option<bool>,
     /// The latest plan that includes the node, and whether that plan skipped it.
     pub plan_membership: Option<(PlanId, bool)>,
@@ -109,6 +113,7 @@ impl JournalState {
                     .any(|sampled_health| sampled_health.node == *node && sampled_health.healthy);
                 let node = self.advance_generation(node, *generation);
                 node.granted = Some((*generation, term));
+                // `first` is set if this grant gave the node its slot.
                 if *first {
                     node.slot = Some(served);
                 }

@@ -1,5 +1,6 @@
-//! I11: once faults stop, every plan ends or waits for an operator within its deadline, and no node
-//! with a healthy database stays drained.
+//! Checks invariant I11 on a trace (the recorded events of a test run): once faults stop, every
+//! plan ends or pauses for an operator within the trace's deadline, and no node with a healthy
+//! database stays drained (out of client rotation).
 
 use crate::trace::Trace;
 
@@ -24,6 +25,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
             found.push(format!("{} came to rest after {elapsed_ms} ms", rest.plan));
         }
         for (name, ready) in &rest.ready {
+            // A database has a version only while it is healthy.
             if !ready && trace.version_at(name, rest.at_ms).is_some() {
                 found.push(format!("{name} is healthy and left out of traffic"));
             }

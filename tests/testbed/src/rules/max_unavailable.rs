@@ -1,7 +1,9 @@
-//! I2: plans never have more than `max_unavailable` serving nodes down at the same instant.
+//! Checks invariant I2 on a trace (the recorded events of a test run): update plans never have more
+//! than `max_unavailable` serving nodes down at the same instant.
 //!
-//! Downtime is measured from process exits and health probes. The journal is used only to attribute
-//! a stop to a plan.
+//! Downtime is measured from the process exits and health probes that the observer recorded. The
+//! journal (the cluster's audit log) is used only to attribute a stop to a plan. A plan stops a
+//! database only after a restart permit, the host's committed request to restart it.
 
 use aegis_updates_core::fleet::intent::PermitKind;
 use aegis_updates_core::journal::fact::Fact;
@@ -15,6 +17,7 @@ const SERVING_MARGIN_MS: u64 = 600;
 const EXIT_LAG_MS: u64 = 1_000;
 
 pub fn check(trace: &Trace) -> Vec<String> {
+    // The start, end and node name of each downtime that a plan caused.
     let mut down: Vec<(u64, u64, &str)> = trace
         .processes()
         .filter(|process| stopped_by_plan(trace, process))
@@ -53,8 +56,8 @@ pub fn check_down_count<T: ToString>(down: &[T], allowed: usize) -> Result<(), S
     ))
 }
 
-/// Returns the start time of the database's next process. On a busy machine, the observer may
-/// notice an exit only after that process has already become healthy.
+/// Returns the start time of the database's next process, or `u64::MAX` if there is none. On a busy
+/// machine, the observer may notice an exit only after that process has already become healthy.
 fn next_start(trace: &Trace, process: &Process, end: u64) -> u64 {
     let later = trace.processes().filter(|other| {
         other.database == process.database

@@ -1,8 +1,10 @@
-//! I1: enough databases stay available.
+//! Checks invariant I1 on a trace (the recorded events of a test run): enough databases stay
+//! available.
 //!
-//! The health samples recorded in a grant (the decision to disrupt a node) must show at least
-//! `min_available` other healthy databases. Each granted node holds a slot, and nodes that were
-//! healthy when granted may hold at most `max_unavailable` slots.
+//! A grant is the leader's decision to update or roll back a node. The health samples recorded in
+//! it (`evidence`) must show at least `min_available` other healthy databases. A node's first grant
+//! gives it a slot, the right to be down. Nodes that were healthy at that moment may hold at most
+//! `max_unavailable` slots.
 
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::fleet::intent::Evidence;
@@ -16,6 +18,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
     check_facts(trace, check_fact)
 }
 
+/// Checks one journal fact (an audit log event) against the state before it.
 pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
     let Fact::Granted {
         node,
@@ -29,6 +32,7 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
     };
     let own = evidence.iter().find(|seen| seen.node == *node);
     let own = own.map(|own| own.healthy);
+    // An existing slot records whether the node was healthy when it got the slot.
     let held = before.nodes.get(node).and_then(|node| node.slot);
     let serves = held.unwrap_or(own == Some(true));
     let others = before
@@ -41,7 +45,8 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
             "{slots} slots are held by nodes that were serving, but the limit is {allowed}"
         ));
     }
-    // Rolling back an unhealthy node does not require other nodes to be healthy.
+    // A rollback needs healthy others only if it takes a new slot for a node that is not known to
+    // be unhealthy.
     if goal == "update" || (*first && own != Some(false)) {
         return check_min_available(before, node, evidence);
     }

@@ -1,10 +1,12 @@
-//! Checks for the invariants in `docs/internals/invariants.md`, one module per invariant.
+//! Checks for the invariants that `docs/internals/invariants.md` numbers I1 to I23. Each module
+//! checks one invariant, except the helpers `journal_state` and `fixtures`.
 //!
-//! A module's `check` function examines the whole trace of a run, which is recorded from outside
-//! the daemons, and returns one message per violation. Each has a test in which a deliberately
-//! corrupted trace makes it fail.
+//! A module's `check` function examines a trace, the events of one test run as recorded from
+//! outside the daemons, and returns one message per violation. Each has a test in which a
+//! deliberately corrupted trace makes it fail.
 //!
-//! Some modules also export checks that need no trace. `check_fact` evaluates one journal fact
+//! Some modules also export checks that need no trace, and `plan_outcome` and `state_digest` have
+//! only those. `check_fact` evaluates one journal fact (an event in the cluster's audit log)
 //! against the `JournalState` before it. The simulation, its explorer and the chaos tests call
 //! these too, so all suites share one implementation.
 

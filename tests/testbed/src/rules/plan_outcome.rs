@@ -1,5 +1,6 @@
-//! I10, checked on the replicated state alone: the status of a plan that has just ended matches
-//! what its nodes run. `final_status` checks the same invariant on observed processes.
+//! Checks invariant I10 on the replicated state alone: the status of an update plan that has just
+//! ended matches what its nodes run. `final_status` checks the same invariant on observed
+//! processes.
 
 use aegis_updates_core::plans::plan::{Plan, Status};
 use aegis_updates_core::plans::progress;
@@ -36,6 +37,7 @@ pub fn check_plan_outcome(state: &State, plan: &Plan) -> Result<(), String> {
                     .rollback_target
                     .as_ref()
                     .is_some_and(|previous| previous.digest != target.digest);
+                // `permitted` is set once the plan was allowed to disrupt the node.
                 if moved && progress.permitted && node.database.digest == Some(target.digest) {
                     return Err(format!(
                         "{} is RolledBack, but {name} still runs its binary",

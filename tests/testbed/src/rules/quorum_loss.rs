@@ -1,8 +1,11 @@
-//! I22: plans handle leader changes and quorum loss correctly.
+//! Checks invariant I22 on a trace (the recorded events of a test run): plans handle leader changes
+//! and quorum loss correctly.
 //!
-//! No permit (a short lease to drain, restart or start a database) is accepted while faults leave
-//! no quorum. An outage within the grace period is not recorded as a quorum loss. A leader change
-//! alone never makes a working release fail on a node.
+//! No permit (a short lease to drain, restart or start a database) is accepted while injected
+//! faults leave no quorum. An outage within the grace period is not recorded as a quorum loss. A
+//! leader change alone never makes a working release fail on a node.
+//!
+//! Outages are measured by the sampler, which polls the API and records when no member responds.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +14,14 @@ use aegis_updates_core::journal::fact::Fact;
 
 use crate::trace::{Trace, TraceEvent};
 
-/// `SETTLE_MS` and `WAKE_MS` exclude the start and the end of a fault. An entry there may have been
-/// appended just before the fault, or timestamped by a leader that has just resumed.
+/// The margins exclude the start and the end of a fault. A log entry there may have been appended
+/// just before the fault, or timestamped by a leader that has just resumed.
 const SETTLE_MS: u64 = 1_500;
 const WAKE_MS: u64 = 300;
 /// The measurement error of an outage, because the sampler polls at intervals and waits for
 /// responses.
 const SAMPLING_ERROR_MS: u64 = 2_000;
+/// Outages that are at most this far apart count as one.
 const BETWEEN_REQUESTS_MS: u64 = 200;
 /// How long after an outage the loss may be recorded. Recording it needs a quorum and an election,
 /// which is slow on a busy machine.
@@ -40,6 +44,8 @@ pub fn check(trace: &Trace) -> Vec<String> {
             }
             Fact::QuorumLost { plan, cause } => {
                 lost.insert(plan.to_string());
+                // Only a cause that mentions the voters reports an outage that the sampler can
+                // measure.
                 if cause.contains("voters") {
                     let grace_ms = trace.header.quorum_loss_grace_ms;
                     let outage_ms = longest_outage_before(trace, entry.at_ms);

@@ -1,8 +1,9 @@
-//! I17: no update is granted for a release that is revoked or otherwise quarantined, unless the
-//! quarantine has been lifted.
+//! Checks invariant I17 on a trace (the recorded events of a test run): the leader grants no node
+//! an update to a quarantined version, unless the quarantine has been lifted. A quarantine bans a
+//! version from being installed, for example because the release was revoked.
 //!
-//! The rest of I17, that metadata versions and cache epochs never regress, needs the cluster state
-//! and is checked in the simulation.
+//! I17 also requires that release metadata versions and cache epochs never decrease. That part
+//! needs the cluster state and is checked in the simulation.
 
 use aegis_updates_core::journal::fact::Fact;
 
@@ -14,6 +15,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
     check_facts(trace, check_fact)
 }
 
+/// Checks one journal fact (an audit log event) against the state before it.
 pub fn check_fact(before: &JournalState, _: u64, fact: &Fact) -> Result<(), String> {
     let Fact::Granted {
         plan, node, goal, ..

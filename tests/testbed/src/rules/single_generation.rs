@@ -1,8 +1,11 @@
-//! I7: at most one generation acts on a host, and an action starts only after the previous one has
-//! ended. A generation is a per-node counter that increases with each instruction from the leader.
+//! Checks invariant I7: at most one generation acts on a host, and an action starts only after the
+//! previous one has ended. A generation is a per-node counter that increases with each instruction
+//! from the leader. An action, also called an effect, is one operation on the host, such as a
+//! restart.
 //!
-//! In a trace, no two processes may use one data directory at the same time, and no fact may carry
-//! an older generation than an earlier one.
+//! In a trace (the recorded events of a test run), no two processes may use one data directory at
+//! the same time. No journal fact (audit log event) may carry an older generation than an earlier
+//! fact about the same node.
 
 use std::collections::BTreeMap;
 
@@ -41,12 +44,13 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
         _ => return Ok(()),
     };
     let known = before.nodes.get(node).map(|node| node.newest);
+    // `None`, because the journal does not show which action is in progress.
     check_action_start(generation, known.unwrap_or_default(), None)
         .map_err(|why| format!("{node}: {why}"))
 }
 
 /// Checks that an action for `generation` may start. `newest` is the newest generation that has
-/// acted on the host, and `running` is the action in progress, if any.
+/// acted on the host, and `running` is the ID of the action in progress, if any.
 pub fn check_action_start(
     generation: Generation,
     newest: Generation,

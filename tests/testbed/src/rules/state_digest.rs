@@ -1,5 +1,6 @@
-//! I14: members at the same applied index have the same state digest. That a Raft snapshot
-//! preserves the digest is checked separately, where a test restarts a daemon.
+//! Checks invariant I14: members that have applied the Raft log up to the same index have the same
+//! state digest (a hash of the replicated state). Tests that restart a daemon check separately that
+//! a Raft snapshot preserves the digest.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;

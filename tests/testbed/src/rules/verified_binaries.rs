@@ -1,6 +1,6 @@
-//! I5: every database process runs the initial binary, one that a plan has verified on that node,
-//! or one saved there for rollback. Binaries are identified by hashing `/proc/PID/exe`, not by
-//! their path.
+//! Checks invariant I5 on a trace (the recorded events of a test run): every database process runs
+//! the initial binary, one that a plan has staged (downloaded and verified) on that node, or one
+//! saved there for rollback. Binaries are identified by hashing `/proc/PID/exe`, not by their path.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -55,7 +55,8 @@ pub fn check_started_binary<T: Ord + Display>(
     ))
 }
 
-/// Returns the digests of the rollback targets in a node's preflight reports.
+/// Returns the digests of the binaries that a node saved for rollback, according to the preflight
+/// reports that it sends before an update.
 fn rollback_targets(trace: &Trace, name: &str) -> BTreeSet<String> {
     let targets = trace.all_facts().filter_map(|entry| match &entry.fact {
         Fact::Preflight {

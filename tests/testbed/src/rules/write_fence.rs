@@ -1,8 +1,13 @@
-//! I19: the write fence, which blocks changes to operator-managed state during a state snapshot, is
-//! respected.
+//! Checks invariant I19 on a trace (the recorded events of a test run): the write fence is
+//! respected. While a state snapshot is taken, the fence blocks changes to operator-managed state,
+//! and the API rejects them with HTTP 423.
 //!
 //! No fenced write takes effect while the fence is up, and every acknowledged write does take
-//! effect. The fence is lifted in time, and is never raised while a node is being updated.
+//! effect. The fence is lifted in time, and is never raised while a node is being updated (holds a
+//! slot).
+//!
+//! Durations use `run_ms`, the replicated clock that advances only while the cluster has a quorum.
+//! Facts are the events in the journal, the cluster's audit log.
 
 use aegis_updates_core::base::ids::SnapshotId;
 use aegis_updates_core::base::limits::{FENCE_MAX, RUN_STEP_MAX};
@@ -17,9 +22,11 @@ const UP_MAX_MS: u64 = FENCE_MAX.0 + RUN_STEP_MAX.0;
 
 struct Fence<'a> {
     snapshot: SnapshotId,
+    /// The log index at which the fence was raised.
     index: u64,
     /// The latest journal fact when the fence was raised.
     first: Option<&'a FactEntry>,
+    /// The fact that completed or aborted the snapshot, which lifts the fence.
     end: Option<&'a FactEntry>,
 }
 
@@ -46,8 +53,7 @@ fn fences(trace: &Trace) -> impl Iterator<Item = Fence<'_>> {
     })
 }
 
-/// Returns the longest time that a fence was up, in the cluster's run time, which does not advance
-/// during an election.
+/// Returns the longest time that a fence was up, measured in `run_ms`.
 pub fn longest_fence_ms(trace: &Trace) -> u64 {
     let each = fences(trace).filter_map(|fence| fence.up_ms());
     each.max().unwrap_or_default()

@@ -181,6 +181,7 @@ impl NodeSetup {
     /// Counts the established connections to the node's port in `/proc/net/tcp`.
     pub fn connections(&self) -> usize {
         let table = fs::read_to_string("/proc/net/tcp").expect("the connection table can be read");
+        // The table shows 127.0.0.1 as little-endian hex.
         let local = format!("0100007F:{:04X}", self.port.number);
         table
             .lines()
@@ -256,6 +257,7 @@ impl Node<'_> {
     /// Sends SIGKILL and waits for the process to exit.
     pub async fn kill(mut self) {
         self.signal(Signal::KILL);
+        // 9 is the number of SIGKILL.
         assert_eq!(self.exit(NODE_TIMEOUT).await, Some(Err(9)));
     }
 
@@ -269,6 +271,8 @@ impl Node<'_> {
         found["last_seen"].as_u64()
     }
 
+    /// Waits until this node lists `peer` as online with a `last_seen` after `newer_than`, and
+    /// returns that value.
     pub async fn wait_for_peer(&self, peer: &str, newer_than: u64) -> u64 {
         let what = format!("{} sees {peer} online after {newer_than}", self.setup.id);
         wait_for(NODE_TIMEOUT, &what, async || {

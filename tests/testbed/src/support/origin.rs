@@ -126,6 +126,7 @@ async fn respond(stream: TcpStream, state: &Mutex<ServerState>) -> std::io::Resu
     let mut first = String::new();
     stream.read_line(&mut first).await?;
     let mut head = first.clone();
+    // The headers end with an empty line, which is two bytes long.
     while stream.read_line(&mut head).await? > 2 {}
     let target = first.split(' ').nth(1).unwrap_or_default();
     // A client that uses this server as a proxy sends the absolute URL.

@@ -20,8 +20,11 @@ pub struct Release {
 pub struct Recipe<'a> {
     pub version: &'a str,
     pub fault: Option<&'a str>,
+    /// Arbitrary text that gives otherwise identical releases different digests.
     pub salt: &'a str,
+    /// The nodes on which the fault is active. Empty means all nodes.
     pub only_nodes: &'a [&'a str],
+    /// The first start of a node at which the fault is active. Both 0 and 1 mean every start.
     pub from_start: u64,
 }
 

@@ -17,7 +17,8 @@ pub struct Strace {
     log: PathBuf,
 }
 
-/// Returns whether `strace` is installed and permitted. If not, prints the `skipped:` line.
+/// Returns whether `strace` is installed and permitted. If not, prints a line starting with
+/// `skipped:` to report that the test did not run.
 pub fn is_available() -> bool {
     let found = std::process::Command::new("strace")
         .args(["-o", "/dev/null", "true"])

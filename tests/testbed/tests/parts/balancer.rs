@@ -1,5 +1,5 @@
-//! Tests that the balancer follows readiness, closes connections to drained backends and hides no
-//! failures, and that the read-back detects lost writes.
+//! Tests that the testbed's load balancer follows each daemon's `/ready`, closes connections to
+//! drained backends and hides no failures. Also tests that `read_back` detects lost writes.
 
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::support::http;
@@ -64,6 +64,7 @@ async fn failed_request_is_not_retried() {
     let probes = three_fake_daemons().await;
     let nodes = world.start_all().await;
     let balancer = world.balancer(&probes).await;
+    // With this fault, n2 passes its health check but fails every write.
     world.setups[1].set_fault("lying-health").await;
     let log = load_for(&balancer, world.clock, 200).await;
     let failed = failures(&log);

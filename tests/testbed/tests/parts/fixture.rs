@@ -1,5 +1,6 @@
-//! The fixture for these tests: three reference nodes, fake readiness endpoints in place of their
-//! daemons, and constructors for the testbed's components.
+//! The fixture for the tests of the testbed itself: three reference nodes (the stand-in database),
+//! fake readiness endpoints in place of their daemons, and constructors for the testbed's
+//! components.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,6 +118,7 @@ impl Fixture {
             .collect()
     }
 
+    /// Returns the event that the cluster would record if the follower `node` entered `step` now.
     pub fn fact(&self, node: &str, step: &str) -> StepFact {
         let (at_ms, node, step) = (self.clock.now_ms(), node.to_owned(), step.to_owned());
         StepFact {

@@ -57,7 +57,7 @@ async fn records_starts_exits_digests_and_health() {
         (first.instance.pid, first.digest.as_ref()),
         (pid, Some(&world.old.sha256))
     );
-    // The kernel truncates the start time to a clock tick.
+    // The kernel truncates the start time to a clock tick of 10 ms, so allow two ticks.
     assert!(
         first.started_at_ms + 20 >= began_ms,
         "{first:?} began at {began_ms}"

@@ -1,5 +1,6 @@
-//! Performs a whole rolling update without daemons, with and without draining, and checks the
-//! report.
+//! Performs a whole rolling update without daemons and checks the testbed's report. One test drains
+//! each node (takes it out of the load balancer's rotation) before its restart, and the other does
+//! not.
 
 use std::collections::BTreeSet;
 
@@ -36,6 +37,7 @@ async fn roll(world: &Fixture, drained: bool) -> ScenarioResult {
         observer,
         facts: Vec::new(),
     };
+    // n1 plays the leader, so it is updated last.
     for index in [1, 2, 0] {
         roll.update(index, &mut nodes, &load, drained).await;
     }
@@ -184,6 +186,7 @@ fn failed_checks(result: &ScenarioResult) -> Vec<verdict::Verdict> {
 #[tokio::test(flavor = "multi_thread")]
 async fn update_with_drain_fails_no_requests() {
     let world = Fixture::new();
+    // `true` drains each node first.
     let result = roll(&world, true).await;
     assert_eq!(failures(&result.load), Vec::<String>::new());
     let text = report::render(std::slice::from_ref(&result));
@@ -194,6 +197,7 @@ async fn update_with_drain_fails_no_requests() {
 #[tokio::test(flavor = "multi_thread")]
 async fn update_without_drain_reports_failed_requests() {
     let world = Fixture::new();
+    // `false` stops each node without a drain.
     let result = roll(&world, false).await;
     let failed_checks = failed_checks(&result);
     assert_eq!(
