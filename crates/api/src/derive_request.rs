@@ -1,13 +1,144 @@
-//! Derives a `CreatePlan` request from an existing plan, either to continue the same update or to
-//! supersede it with another release.
+//! The rules for continuing and superseding a plan, shared by the CLI and the HTTP API.
+//!
+//! Both take the same steps: check that the old plan is eligible (`check_can_continue`,
+//! `check_can_supersede`), derive the new request from it (`CreatePlan::continuing`,
+//! `CreatePlan::superseding`), and check the new plan's preview (`find_obstacles`). These functions
+//! do no I/O. The callers add prompts, and map the results to exit codes or error responses.
 
+use std::collections::BTreeMap;
+
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::plans::gates::BlockedGate;
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::plans::strategy::Strategy;
-use serde::Serialize;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::plan::Plan;
+use super::member::PreviewNode;
+use super::plan::{Direction, Plan, PlanStatus};
 use super::plans::CreatePlan;
+use super::problem::Problem;
+
+/// The error for a plan that cannot be continued.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("it is not an update that has ended")]
+pub struct CannotContinue;
+
+/// Why a plan cannot be superseded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum CannotSupersede {
+    #[error("it has already ended")]
+    Ended,
+    #[error("it is rolling back")]
+    RollingBack,
+    /// Cancelling a drain returns the node to rotation while an operator may be working on it.
+    #[error("it drains a node for maintenance")]
+    Drain,
+}
+
+/// Checks that `plan` is an update that has ended.
+pub fn check_can_continue(plan: &Plan) -> Result<(), CannotContinue> {
+    if plan.kind == Kind::Update && has_ended(plan) {
+        Ok(())
+    } else {
+        Err(CannotContinue)
+    }
+}
+
+/// Checks that `plan` may be cancelled in favour of another release.
+pub fn check_can_supersede(plan: &Plan) -> Result<(), CannotSupersede> {
+    if has_ended(plan) {
+        Err(CannotSupersede::Ended)
+    } else if plan.status == PlanStatus::RollingBack
+        || plan.paused_from == Some(Direction::Rollback)
+    {
+        Err(CannotSupersede::RollingBack)
+    } else if plan.kind == Kind::Drain {
+        Err(CannotSupersede::Drain)
+    } else {
+        Ok(())
+    }
+}
+
+fn has_ended(plan: &Plan) -> bool {
+    match plan.status {
+        PlanStatus::Pending
+        | PlanStatus::InProgress
+        | PlanStatus::Paused
+        | PlanStatus::RollingBack => false,
+        PlanStatus::Completed
+        | PlanStatus::Failed
+        | PlanStatus::RolledBack
+        | PlanStatus::Cancelled => true,
+    }
+}
+
+/// The rejection in a preview: a `Refusal` in the daemon, or the `Problem` that a client receives.
+pub trait Rejection {
+    /// Returns the active plan that the previewed plan conflicts with, if that is the reason.
+    fn conflicting_plan(&self) -> Option<PlanId>;
+}
+
+impl Rejection for Refusal {
+    fn conflicting_plan(&self) -> Option<PlanId> {
+        match self {
+            Self::PlanLive { plan } => Some(*plan),
+            _ => None,
+        }
+    }
+}
+
+impl Rejection for Problem {
+    fn conflicting_plan(&self) -> Option<PlanId> {
+        let plan = self
+            .details
+            .get("plan")
+            .filter(|_| self.code == "plan_live")?;
+        PlanId::deserialize(plan).ok()
+    }
+}
+
+/// A reason that a previewed plan cannot start now.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Obstacle<'a, R> {
+    /// The cluster would reject the plan.
+    Rejected(&'a R),
+    /// These nodes cannot fetch the release, all for the same reason.
+    Unfetchable { nodes: Vec<&'a str>, why: &'a str },
+    /// These safety checks would block the first node.
+    Blocked(&'a [BlockedGate]),
+}
+
+/// Returns every reason that a previewed plan cannot start now, in the order of the variants.
+///
+/// A conflict with the `superseded` plan is ignored, because that plan is about to be cancelled. A
+/// conflict with any other plan is reported, so that a working plan is not cancelled for one that
+/// cannot start.
+pub fn find_obstacles<'a, R: Rejection>(
+    rejection: Option<&'a R>,
+    waves: &'a [Vec<PreviewNode>],
+    blocked: &'a [BlockedGate],
+    superseded: Option<PlanId>,
+) -> Vec<Obstacle<'a, R>> {
+    let is_expected =
+        |rejection: &R| superseded.is_some() && rejection.conflicting_plan() == superseded;
+    // The safety checks do not run for a rejected plan, so there is nothing else to report.
+    if let Some(rejection) = rejection.filter(|rejection| !is_expected(rejection)) {
+        return vec![Obstacle::Rejected(rejection)];
+    }
+    let mut by_error: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for node in waves.iter().flatten() {
+        if let Some(error) = &node.artifact_error {
+            by_error.entry(error).or_default().push(node.node.as_str());
+        }
+    }
+    let unfetchable = by_error
+        .into_iter()
+        .map(|(why, nodes)| Obstacle::Unfetchable { nodes, why });
+    let blocked = (!blocked.is_empty()).then_some(Obstacle::Blocked(blocked));
+    unfetchable.chain(blocked).collect()
+}
 
 impl CreatePlan {
     /// Builds a request that repeats the update in `plan`. The new plan leaves alone any node that
@@ -110,4 +241,29 @@ fn remove_unset(value: Value) -> Value {
         value => matches!(value, Value::Null | Value::Bool(false)),
     };
     Value::Object(fields.filter(|(_, value)| !is_unset(value)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_conflict_with_superseded_plan_is_ignored() {
+        let [live, other]: [PlanId; 2] = ["p-1", "p-2"].map(|id| id.parse().unwrap());
+        let refusal = Refusal::PlanLive { plan: live };
+        let problem = Problem {
+            success: false,
+            error: refusal.to_string(),
+            code: refusal.code().to_owned(),
+            details: json!({ "plan": live }),
+            remedy: String::new(),
+        };
+        for (superseded, expected) in [(Some(live), 0), (Some(other), 1), (None, 1)] {
+            let in_daemon = find_obstacles(Some(&refusal), &[], &[], superseded);
+            let in_client = find_obstacles(Some(&problem), &[], &[], superseded);
+            assert_eq!((in_daemon.len(), in_client.len()), (expected, expected));
+        }
+    }
 }

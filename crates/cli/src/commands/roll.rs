@@ -3,18 +3,21 @@
 //! `run_plan` is the flow that `roll`, `restart` and `node drain` share: preview the plan, ask for
 //! confirmation, create the plan, start it and watch it until it ends.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use aegis_updates_api::EmptyBody;
 use aegis_updates_api::client::Error;
-use aegis_updates_api::derive_request::strategy_json;
+use aegis_updates_api::derive_request::{
+    CannotSupersede, Obstacle, check_can_continue, check_can_supersede, find_obstacles,
+    strategy_json,
+};
 use aegis_updates_api::member::PreviewNode;
-use aegis_updates_api::plan::PlanStatus;
+use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
     CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Preview,
 };
-use aegis_updates_api::summary::{Summary, Verdict};
+use aegis_updates_api::summary::Summary;
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::base::text::format_names;
@@ -172,9 +175,10 @@ pub(crate) async fn roll_scope(
 /// and options that the arguments do not override.
 pub(crate) async fn supersede(session: &Session, id: PlanId, release: Release) -> CommandResult {
     let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    check_predecessor(&plan)?;
     let body = release.into_request(session).await?.superseding(&plan);
     if plan.status == PlanStatus::Pending {
-        check_successor(session, id, &body, false).await?;
+        check_successor(session, id, &body).await?;
         confirm::yes_no(session, &format!("Cancel {id}, which has not started?"))?;
         let path = format!("/plans/{id}/cancel");
         let _: PlanWriteResponse = session.client.post(&path, &EmptyBody {}).await?;
@@ -184,19 +188,33 @@ pub(crate) async fn supersede(session: &Session, id: PlanId, release: Release) -
     update(session, body, false).await
 }
 
+/// Checks that `plan` can be superseded, and suggests what to run if it cannot.
+fn check_predecessor(plan: &Plan) -> Result<(), Failure> {
+    let id = plan.id;
+    check_can_supersede(plan).map_err(|why| {
+        let help = match why {
+            CannotSupersede::Ended => {
+                "To start a new plan, run `aegis-updates roll VERSION`".to_owned()
+            }
+            CannotSupersede::RollingBack => {
+                format!("To follow the rollback, run `aegis-updates watch {id}`")
+            }
+            CannotSupersede::Drain if plan.status == PlanStatus::Pending => {
+                format!("To discard it, run `aegis-updates plan cancel {id}`")
+            }
+            CannotSupersede::Drain => {
+                "When the work is finished, run `aegis-updates node undrain NODE`".to_owned()
+            }
+        };
+        Failure::NotConfirmed(format!("cannot supersede {id}: {why}. {help}"))
+    })
+}
+
 /// Previews the replacement for plan `id`, so that a working plan is not cancelled for one that
-/// cannot start. If `id` is active, the rejection that it causes is ignored.
-async fn check_successor(
-    session: &Session,
-    id: PlanId,
-    body: &CreatePlan,
-    is_active: bool,
-) -> Result<(), Failure> {
-    let mut preview: Preview = session.client.preview("/plans/preview", body).await?;
-    preview
-        .refused
-        .take_if(|refused| is_active && refused.code == "plan_live");
-    match blocking_reasons(&preview).first() {
+/// cannot start.
+async fn check_successor(session: &Session, id: PlanId, body: &CreatePlan) -> Result<(), Failure> {
+    let preview: Preview = session.client.preview("/plans/preview", body).await?;
+    match describe_obstacles(&preview, Some(id)).first() {
         Some(problem) => Err(Failure::NotConfirmed(format!(
             "{id} was not cancelled, because the new plan cannot start\n  {problem}"
         ))),
@@ -208,11 +226,11 @@ async fn check_successor(
 /// already run the release are not restarted.
 pub(crate) async fn continue_plan(session: &Session, id: &str, data: DataArgs) -> CommandResult {
     let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
-    if plan.kind != Kind::Update || plan.ended_at.is_none() {
-        return Err(Failure::usage(format!(
-            "cannot continue {id}: it is not an update that has ended. To resume a paused plan, run `aegis-updates plan resume {id}`"
-        )));
-    }
+    check_can_continue(&plan).map_err(|why| {
+        Failure::usage(format!(
+            "cannot continue {id}: {why}. To resume a paused plan, run `aegis-updates plan resume {id}`"
+        ))
+    })?;
     update(session, data.apply_to(CreatePlan::continuing(plan)), false).await
 }
 
@@ -238,14 +256,9 @@ async fn cancel_active_plan(
         return Err(Failure::usage(message));
     }
     let id = plan_id.unwrap_or(running.plan);
-    check_successor(session, id, body, true).await?;
-    if summary.verdict == Verdict::Maintenance {
-        let message = format!(
-            "a node is drained for maintenance ({}). When the work is finished, run `aegis-updates node undrain NODE`",
-            summary.headline
-        );
-        return Err(Failure::NotConfirmed(message));
-    }
+    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    check_predecessor(&plan)?;
+    check_successor(session, id, body).await?;
     confirm::yes_no(session, &format!("Cancel {id} ({})?", summary.headline))?;
     let path = format!("/plans/{id}/cancel");
     // Discard the cancelled plan's exit code. The command's result is that of the new plan.
@@ -414,22 +427,24 @@ pub(crate) fn describe_pace(preview: &Preview) -> String {
 
 /// Returns every reason that the previewed plan cannot start now, with remedies.
 pub(crate) fn blocking_reasons(preview: &Preview) -> Vec<String> {
-    let mut found = Vec::new();
-    // The safety checks do not run for a rejected plan, so there is nothing else to report.
-    if let Some(refused) = &preview.refused {
-        return vec![format!("{refused}\n  help: {}", refused.remedy)];
-    }
-    let mut unfetched: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for node in preview.waves.iter().flatten() {
-        if let Some(error) = &node.artifact_error {
-            unfetched.entry(error).or_default().push(node.node.as_str());
+    describe_obstacles(preview, None)
+}
+
+/// Formats the obstacles to a previewed plan, which replaces the `superseded` plan if one is given.
+fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) -> Vec<String> {
+    let (mut found, mut gates) = (Vec::new(), [].as_slice());
+    let rejection = preview.refused.as_ref();
+    for obstacle in find_obstacles(rejection, &preview.waves, &preview.blocked, superseded) {
+        match obstacle {
+            Obstacle::Rejected(refused) => {
+                return vec![format!("{refused}\n  help: {}", refused.remedy)];
+            }
+            Obstacle::Unfetchable { nodes, why } => found.push(format!(
+                "{} cannot fetch the release: {why}",
+                format_names(&nodes)
+            )),
+            Obstacle::Blocked(blocked) => gates = blocked,
         }
-    }
-    for (error, nodes) in &unfetched {
-        found.push(format!(
-            "{} cannot fetch the release: {error}",
-            format_names(nodes)
-        ));
     }
     if !found.is_empty() {
         found.push(
@@ -438,7 +453,7 @@ pub(crate) fn blocking_reasons(preview: &Preview) -> Vec<String> {
                 .to_owned(),
         );
     }
-    found.extend(preview.blocked.iter().map(|blocked| match blocked.gate {
+    found.extend(gates.iter().map(|blocked| match blocked.gate {
         Gate::Hold => format!(
             "{}\n  to release your hold, run `aegis-updates cluster release-hold`. Add `--all` to release other operators' holds too",
             blocked.detail

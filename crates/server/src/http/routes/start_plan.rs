@@ -4,11 +4,15 @@
 //! The plan is previewed first, so a request that would be rejected fails before anything is
 //! written.
 
+use aegis_updates_api::derive_request::{
+    Obstacle, check_can_continue, check_can_supersede, find_obstacles,
+};
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, PlanWriteResponse};
 use aegis_updates_api::schema::Lifetime;
 use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::plans::plan::{Direction, Status};
+use aegis_updates_core::base::text::format_names;
+use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::plans::{plan, spec};
 use aegis_updates_core::state_machine::commands::{CancelPlan, ExecutePlan};
@@ -37,6 +41,23 @@ routes! {
     POST "/scopes/{scope}/cutovers" Operator "Roll a release to a scope's nodes (execute the new plan if it is Pending)" cut_over;
 }
 
+/// How a new plan relates to an earlier one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    New,
+    Continues,
+    Supersedes(PlanId),
+}
+
+impl Origin {
+    const fn superseded(self) -> Option<PlanId> {
+        match self {
+            Self::Supersedes(plan) => Some(plan),
+            Self::New | Self::Continues => None,
+        }
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Drain {
@@ -54,32 +75,29 @@ async fn drain(call: Call, Drain { ttl, strategy }: Drain) -> Result<StartedPlan
         strategy,
         ..CreatePlan::of(spec::Kind::Drain)
     };
-    start_plan(&call, body, None).await
+    start_plan(&call, body, Origin::New).await
 }
 
 async fn continue_plan(call: Call) -> Result<StartedPlan, Problem> {
     let (id, state) = (call.plan()?, call.read().await?.state);
     let plan = state.plan(id)?;
-    if !(plan.is_update() && plan.status.is_final()) {
+    let previous = Plan::of(plan, &state);
+    if check_can_continue(&previous).is_err() {
         let help = "only an update that has ended can be continued; to resume a paused plan, run `aegis-updates plan resume PLAN`";
         return Err(wrong_status(plan, "continue").help(help));
     }
-    start_plan(&call, CreatePlan::continuing(Plan::of(plan, &state)), None).await
+    start_plan(&call, CreatePlan::continuing(previous), Origin::Continues).await
 }
 
 async fn supersede(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem> {
     let (id, state) = (call.plan()?, call.read().await?.state);
     let plan = state.plan(id)?;
-    let goes_forward = match plan.status {
-        Status::Paused { of, .. } => of == Direction::Forward,
-        _ => matches!(plan.status, Status::Pending | Status::InProgress),
-    };
-    // A drain cannot be superseded, because an operator may still be working on the host.
-    let can_supersede = goes_forward && plan.kind != spec::Kind::Drain;
-    if !can_supersede && !is_repeated(&call, &state) {
+    let previous = Plan::of(plan, &state);
+    // A retry finds the old plan already cancelled by the first attempt.
+    if check_can_supersede(&previous).is_err() && !is_repeated(&call, &state) {
         return Err(wrong_status(plan, "be superseded"));
     }
-    start_plan(&call, body.superseding(&Plan::of(plan, &state)), Some(id)).await
+    start_plan(&call, body.superseding(&previous), Origin::Supersedes(id)).await
 }
 
 async fn cut_over(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem> {
@@ -88,49 +106,55 @@ async fn cut_over(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem> 
         return Err(Kind::MalformedBody.problem(what));
     }
     let scope = Some(node_name(call.param("scope"))?);
-    start_plan(&call, CreatePlan { scope, ..body }, None).await
+    start_plan(&call, CreatePlan { scope, ..body }, Origin::New).await
 }
 
 /// Creates and executes a plan, cancelling the plan that it supersedes, if any.
 ///
 /// The request's idempotency key applies to the creation. A retry therefore finds the same plan and
 /// performs the remaining steps.
-async fn start_plan(
-    call: &Call,
-    body: CreatePlan,
-    superseded: Option<PlanId>,
-) -> Result<StartedPlan, Problem> {
+async fn start_plan(call: &Call, body: CreatePlan, origin: Origin) -> Result<StartedPlan, Problem> {
     let request = plan_request::validate(call, body).await?;
     let is_new = !is_repeated(call, &call.read().await?.state);
     if is_new {
-        check_preview(call, &request, superseded).await?;
+        check_preview(call, &request, origin).await?;
     }
     let plan = create_plan(call, request).await?;
     if call.read().await?.state.plan(plan)?.status == Status::Pending {
-        execute(call, plan, superseded).await?;
+        execute(call, plan, origin.superseded()).await?;
     }
     let body = read_back_plan(call, plan).await;
     Ok(Created { is_new, body })
 }
 
-/// Previews the plan, and fails if it would be rejected or a node cannot fetch its release. A
-/// conflict with the superseded plan is expected and ignored.
+/// Previews the plan, and fails on the first obstacle. A drain or cutover is not rejected for a
+/// blocking safety check: it starts and waits for the check to pass.
 async fn check_preview(
     call: &Call,
     request: &ValidatedPlan,
-    superseded: Option<PlanId>,
+    origin: Origin,
 ) -> Result<(), Problem> {
     let preview = call.api.core.preview(request.spec.clone()).await?;
-    match preview.refused {
-        Some(Refusal::PlanLive { plan }) if Some(plan) == superseded => {}
-        Some(refusal) => return Err(refusal.into()),
-        None => {}
+    let rejection = preview.refused.as_ref();
+    let obstacles = find_obstacles(
+        rejection,
+        &preview.waves,
+        &preview.blocked,
+        origin.superseded(),
+    );
+    match obstacles.into_iter().next() {
+        None => Ok(()),
+        Some(Obstacle::Rejected(refusal)) => Err(refusal.clone().into()),
+        Some(Obstacle::Unfetchable { nodes, why }) => {
+            let what = format!("{} cannot fetch the release: {why}", format_names(&nodes));
+            Err(Kind::ArtifactRefused.problem(what))
+        }
+        Some(Obstacle::Blocked(_)) if origin == Origin::New => Ok(()),
+        Some(Obstacle::Blocked(blocked)) => {
+            let blocked = blocked.to_vec();
+            Err(Refusal::NotReady { blocked }.into())
+        }
     }
-    let mut nodes = preview.waves.iter().flatten();
-    let unfetched = nodes.find_map(|node| Some((&node.node, node.artifact_error.as_ref()?)));
-    unfetched.map_or(Ok(()), |(node, why)| {
-        Err(Kind::ArtifactRefused.problem(format!("{node} cannot fetch the release: {why}")))
-    })
 }
 
 /// Executes the new plan. If that is rejected despite the preview, for example because another
