@@ -25,7 +25,8 @@ pub mod binary {
     };
 }
 
-/// Health verification in the first seed's names: the code the agent runs.
+/// Standalone health checks for an Aegis database. They use the same probe as the agent, but the
+/// agent does not call them.
 pub mod health {
     pub use aegis_updates_host::health::{HealthCheck, check_node_health, wait_for_healthy};
 }

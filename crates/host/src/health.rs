@@ -1,5 +1,9 @@
-//! Waits for a database to become healthy: a number of consecutive successful probes with the
-//! expected version, within a deadline. The Aegis adapter interprets each response.
+//! Health checks for users of the library, re-exported as `aegis_updates::health`.
+//!
+//! The agent does not call this module. Both use the same probe, `adapter::aegis::check_health`,
+//! so they interpret a response in the same way. This module adds only a polling loop, which waits
+//! for consecutive healthy probes with the expected version. During a plan, the host state machine
+//! decides whether a node is healthy, and `HealthCheck` has no effect on it.
 
 use std::time::Duration;
 
