@@ -29,6 +29,12 @@ pub fn redact_url(url: &str) -> String {
     format!("{shown}{query}{}", fragment.unwrap_or_default())
 }
 
+/// Extracts `host:port` from a URL such as `http://host:port/`. The scheme and port are optional.
+pub fn host_and_port(address: &str) -> &str {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    rest.split('/').next().unwrap_or(rest)
+}
+
 /// Returns the host of a `host:port` address, without the brackets of an IPv6 address.
 pub fn host_of(address: &str) -> String {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
@@ -38,6 +44,17 @@ pub fn host_of(address: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn host_and_port_strips_scheme_and_path() {
+        for address in [
+            "http://10.0.0.1:9090",
+            "https://10.0.0.1:9090/x",
+            "10.0.0.1:9090",
+        ] {
+            assert_eq!(host_and_port(address), "10.0.0.1:9090");
+        }
+    }
 
     #[test]
     fn url_secrets_are_never_shown() {

@@ -56,7 +56,7 @@ pub fn protector(
         helper: helper(config, config_path),
         install: database.install(),
         binaries: vec![dirs.artifacts, dirs.backups],
-        address: host::host_and_port(&database.address)
+        address: host::database_endpoint(&database.address)
             .unwrap_or_default()
             .to_owned(),
         data_dir: database.data(),

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aegis_updates_core::base::address::host_and_port;
 use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_host::adapter::{Adapter, Aegis, Http, RejoinEvidence, aegis, http};
 use aegis_updates_host::binary::Client;
@@ -61,11 +62,11 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                 .transpose()
                 .map_err(Error::Adapter)?;
             let settings = aegis::Settings {
-                address: host_and_port(&database.address)?.to_owned(),
+                address: database_endpoint(&database.address)?.to_owned(),
                 advertised: database
                     .address_advertised
                     .as_deref()
-                    .map(|advertised| host_and_port(advertised).map(str::to_owned))
+                    .map(|advertised| database_endpoint(advertised).map(str::to_owned))
                     .transpose()?,
                 node_id: match &database.node_id {
                     Some(id) => id.clone(),
@@ -250,7 +251,7 @@ fn default_pm2_home(user: Option<&str>) -> Option<PathBuf> {
 
 /// The database's TCP port on this host.
 pub fn port(config: &Config) -> Option<u16> {
-    let address = host_and_port(&config.database.address).ok()?;
+    let address = database_endpoint(&config.database.address).ok()?;
     address.rsplit_once(':')?.1.parse().ok()
 }
 
@@ -330,10 +331,9 @@ pub fn problems(config: &Config) -> Vec<String> {
         .collect()
 }
 
-/// Extracts `host:port` from a URL such as `http://host:port/`.
-pub fn host_and_port(address: &str) -> Result<&str, Error> {
-    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
-    let authority = rest.split('/').next().unwrap_or(rest);
+/// Returns the `host:port` of a configured database address, or an error if it has no port.
+pub fn database_endpoint(address: &str) -> Result<&str, Error> {
+    let authority = host_and_port(address);
     if authority.contains(':') {
         Ok(authority)
     } else {
@@ -388,11 +388,11 @@ mod tests {
     }
 
     #[test]
-    fn host_and_port_requires_a_port() {
+    fn database_endpoint_requires_a_port() {
         assert_eq!(
-            host_and_port("http://127.0.0.1:9090/").unwrap(),
+            database_endpoint("http://127.0.0.1:9090/").unwrap(),
             "127.0.0.1:9090"
         );
-        assert!(host_and_port("http://localhost").is_err());
+        assert!(database_endpoint("http://localhost").is_err());
     }
 }

@@ -31,7 +31,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::host::host_and_port;
+use super::host::database_endpoint;
 use crate::control::member_service::{Keys, LocalHost};
 use crate::control::peers::wire::{HostCheck, HostCheckRequest};
 use crate::control::reconciler::Probe;
@@ -257,7 +257,7 @@ pub fn probe(adapter: Arc<Adapter>) -> Probe {
     Arc::new(move |address| {
         let adapter = adapter.clone();
         Box::pin(async move {
-            let Ok(address) = host_and_port(&address) else {
+            let Ok(address) = database_endpoint(&address) else {
                 return false;
             };
             let peer = Peer {
