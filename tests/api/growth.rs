@@ -18,7 +18,7 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::snapshots::fence;
 use aegis_updates_server::control::machine::encode_submission;
-use aegis_updates_server::control::service::Service as _;
+use aegis_updates_server::control::service::StatusService as _;
 use aegis_updates_server::control::snapshots;
 use aegis_updates_testbed::in_process::fixtures::{
     healthy_database, old_binary, secret_of, spec, submission,

@@ -13,7 +13,9 @@ use aegis_updates_server::control::member_service::{Keys, MemberService};
 use aegis_updates_server::control::peers::client::PeerCallError;
 use aegis_updates_server::control::peers::wire::HostsResponse;
 use aegis_updates_server::control::peers::{client as peer, wire};
-use aegis_updates_server::control::service::Service;
+use aegis_updates_server::control::service::{
+    MembershipService as _, PlanningService as _, StatusService as _,
+};
 use tokio::net::TcpListener;
 
 use super::support::{

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aegis_updates_core::state_machine::commands::{Command, InvalidateCache};
 use aegis_updates_core::state_machine::state::Reply;
-use aegis_updates_server::control::service::Service;
+use aegis_updates_server::control::service::StateService as _;
 use http_body_util::{BodyExt, Full};
 use hyper::Request;
 use hyper::body::Bytes;

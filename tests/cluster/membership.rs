@@ -6,7 +6,9 @@ use aegis_updates_core::base::limits::QUORUM_ACK_AGE_MAX;
 use aegis_updates_core::state_machine::commands::{CloseMembership, Command};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::Reply;
-use aegis_updates_server::control::service::{MembershipAction, Service, WriteError};
+use aegis_updates_server::control::service::{
+    MembershipAction, MembershipService as _, StateService as _, StatusService as _, WriteError,
+};
 
 use super::support::{Group, WAIT_TIMEOUT, admin_call, create_token, eventually};
 

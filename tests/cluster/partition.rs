@@ -9,7 +9,10 @@ use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_server::control::member_service::MemberService;
-use aegis_updates_server::control::service::{MembershipAction, Service, Unavailable, WriteError};
+use aegis_updates_server::control::service::{
+    HostService as _, MembershipAction, MembershipService as _, PlanningService as _,
+    StateService as _, StatusService as _, Unavailable, WriteError,
+};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -28,7 +28,7 @@ use aegis_updates_server::control::peers::wire::{
     Admitted, HostCheck, HostCheckRequest, JoinRequest, JoinResponse,
 };
 use aegis_updates_server::control::replica::{Replica, Timeouts};
-use aegis_updates_server::control::service::{Service, WriteError};
+use aegis_updates_server::control::service::{StateService as _, StatusService as _, WriteError};
 use aegis_updates_server::control::{member_service, reconciler, term};
 use futures_util::future::BoxFuture;
 use hyper::body::Bytes;

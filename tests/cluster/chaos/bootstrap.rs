@@ -18,7 +18,7 @@ use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint};
 use aegis_updates_server::control::member_service::MemberService;
 use aegis_updates_server::control::peers::wire;
 use aegis_updates_server::control::peers::wire::{Admitted, JoinRequest, JoinResponse};
-use aegis_updates_server::control::service::Service;
+use aegis_updates_server::control::service::StateService as _;
 use hyper::body::Bytes;
 use tokio::time::{Instant, sleep};
 

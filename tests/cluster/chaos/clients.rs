@@ -13,7 +13,7 @@ use aegis_updates_core::state_machine::commands::{
     CancelPlan, Command, ExecutePlan, PausePlan, ResumePlan, RetryNode, RollBackPlan, SkipNode,
 };
 use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_server::control::service::{Service, WriteError};
+use aegis_updates_server::control::service::{StateService as _, WriteError};
 use aegis_updates_testbed::simulation::random::Random;
 use tokio::sync::watch;
 use tokio::time::sleep;

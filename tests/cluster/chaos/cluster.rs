@@ -12,7 +12,7 @@ use aegis_updates_core::state_machine::state::State;
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_server::control::member_service::MemberService;
 use aegis_updates_server::control::reconciler::Probe;
-use aegis_updates_server::control::service::Service;
+use aegis_updates_server::control::service::StatusService as _;
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::host::{Behaviour, Catalog, Release};
 use tokio::time::timeout;

@@ -10,7 +10,7 @@ use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::state_machine::commands::{Command, ResumePlan};
 use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_server::control::service::{Service, WriteError};
+use aegis_updates_server::control::service::{PlanningService as _, StateService as _, WriteError};
 use aegis_updates_testbed::simulation::random::Random;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -346,13 +346,13 @@ const PATCHES: &[Patch] = &[
     // Linearizable reads return the member's local state, even if it is stale.
     patch(
         "stale-reads",
-        "crates/server/src/control/member_service/service_impl.rs",
-        "            Consistency::Linearizable => Ok(Reading {",
-        "            Consistency::Linearizable if PLANTED => Ok(Reading {
+        "crates/server/src/control/member_service/service_impl/state.rs",
+        "            Consistency::Linearizable => Ok(StateRead {",
+        "            Consistency::Linearizable if PLANTED => Ok(StateRead {
                 state: self.replica.state(),
                 stale_ms: None,
             }),
-            Consistency::Linearizable => Ok(Reading {",
+            Consistency::Linearizable => Ok(StateRead {",
     ),
     // A database is stopped without being drained or marked as not ready.
     patch(

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aegis_updates_core::base::address::host_and_port;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
@@ -27,7 +28,7 @@ use tokio::sync::watch;
 use super::member_service::MemberService;
 use super::peers::client;
 use super::peers::wire::{ChunkRequest, PermitRequest};
-use super::service::{Service, WriteError};
+use super::service::{StatusService as _, WriteError};
 
 /// Connects the agent of `node` to the member in the same daemon.
 pub struct AgentLink {
@@ -46,7 +47,7 @@ impl ClusterLink for AgentLink {
             if self.contact_age() < ISOLATED_AFTER.as_duration() {
                 until.run_ms <= state.run_ms()
             } else {
-                until.wall_ms <= Service::wall_ms(&*self.member_service)
+                until.wall_ms <= self.member_service.wall_ms()
             }
         };
         let until = plan.and_then(|plan| plan.until);
@@ -150,27 +151,5 @@ fn proposal_error(error: WriteError) -> ProposalError {
         WriteError::Refused(refusal) => ProposalError::Refused(refusal),
         WriteError::NotWritten(cause) => ProposalError::NotWritten(cause.to_string()),
         WriteError::OutcomeUnknown => ProposalError::OutcomeUnknown,
-    }
-}
-
-/// Extracts `host:port` from a URL such as `http://host:port/`.
-fn host_and_port(address: &str) -> &str {
-    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
-    rest.split('/').next().unwrap_or(rest)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::host_and_port;
-
-    #[test]
-    fn host_and_port_strips_scheme_and_path() {
-        for address in [
-            "http://10.0.0.1:9090",
-            "https://10.0.0.1:9090/x",
-            "10.0.0.1:9090",
-        ] {
-            assert_eq!(host_and_port(address), "10.0.0.1:9090");
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! The control plane, which connects the deterministic state machine to Raft, the HTTP API and the
 //! host agent.
 //!
-//! `service` defines the interface that the HTTP API calls, and `member_service` implements it,
+//! `service` defines the traits that the HTTP API calls, and `member_service` implements them,
 //! forwarding to the leader where necessary. `replica` proposes commands and reads the state,
 //! `machine` applies committed entries, and `peers` carries the requests between members that are
 //! not part of Raft.

@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::member_service::MemberService;
-use super::service::{JournalCursor, Service as _};
+use super::service::{JournalCursor, StateService as _, StatusService as _};
 
 /// How often the journal is checked for new records.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::member_service::MemberService;
-use super::service::{MetadataSource, Service as _};
+use super::service::{MetadataSource, RepositoryService as _, StateService as _};
 
 /// The poll interval while a plan is active, so that a revocation is seen before the next node is
 /// updated.

@@ -1,9 +1,9 @@
-//! The `Service` trait, through which the HTTP API and the probe listener use the cluster, and the
-//! types in its signatures.
+//! The traits through which the HTTP API and the probe listener use the cluster, and the types in
+//! their signatures.
 //!
-//! Any member (a daemon in its Raft role) can serve any call. `MemberService` is the
-//! implementation. The trait keeps HTTP out of the control plane, and Raft out of the HTTP
-//! handlers.
+//! Each trait covers one concern, and `Service` combines them. They keep HTTP out of the control
+//! plane, and Raft out of the HTTP handlers. `MemberService` implements all of them. Any member (a
+//! daemon in its Raft role) can serve any call, and every call is bounded by the member's timeouts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,8 +34,38 @@ use serde::{Deserialize, Serialize};
 
 use super::watcher::Watcher;
 
-/// Access to the cluster through the local member. Every call is bounded by the member's timeouts.
-pub trait Service: Send + Sync + 'static {
+/// Everything that the HTTP API needs from the local member, as one trait object. It is implemented
+/// automatically for any type that implements the individual traits.
+pub trait Service:
+    StateService
+    + StatusService
+    + MembershipService
+    + PlanningService
+    + HostService
+    + ArtifactService
+    + RepositoryService
+    + Send
+    + Sync
+    + 'static
+{
+}
+
+impl<T> Service for T where
+    T: StateService
+        + StatusService
+        + MembershipService
+        + PlanningService
+        + HostService
+        + ArtifactService
+        + RepositoryService
+        + Send
+        + Sync
+        + 'static
+{
+}
+
+/// Reads and writes the replicated cluster state, and reads its journal.
+pub trait StateService {
     /// Proposes a client's command. A follower forwards it to the leader, which overwrites the
     /// fields that only it can know, such as whether the host in a `ReleaseSlot` is reachable.
     fn submit(&self, call: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>>;
@@ -43,13 +73,106 @@ pub trait Service: Send + Sync + 'static {
     /// Reads the cluster state at the given consistency level.
     fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<StateRead, Unavailable>>;
 
+    /// Returns the longest time that a client waits for a response while there is no quorum.
+    fn response_timeout(&self) -> Duration;
+
+    /// Reads up to `limit` journal records that follow `after` in the given order, from the local
+    /// store.
+    fn journal(
+        &self,
+        order: Order,
+        after: Option<JournalCursor>,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>>;
+
+    /// Returns a watcher that wakes when this member applies log entries.
+    fn watch_applied(&self) -> Watcher;
+
+    /// Returns the latest state snapshot whose write fence this member applied, with the state as
+    /// of that entry.
+    fn fenced_state(&self) -> Option<FencedState> {
+        None
+    }
+}
+
+/// Reports the status of the local member. No call contacts another member, so all of them work
+/// without a quorum.
+pub trait StatusService {
+    /// Returns this member's Raft status without contacting other members.
+    fn consensus(&self) -> RaftStatus;
+
+    /// Returns this member's cluster, node name, address and CA fingerprint.
+    fn identity(&self) -> Identity;
+
+    /// Returns the inputs to the liveness and readiness probes.
+    fn readiness(&self) -> Readiness;
+
+    /// Returns this host's wall clock in Unix milliseconds.
+    fn wall_ms(&self) -> u64;
+}
+
+/// Changes the Raft group: its leader, its members, their addresses and their CA.
+pub trait MembershipService {
+    /// Transfers leadership to the node `to`, and waits until it is the leader.
+    fn transfer_leader(
+        &self,
+        actor: Principal,
+        reason: Option<String>,
+        to: NodeName,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>>;
+
+    /// Promotes, demotes or removes a member, and waits for the change to complete.
+    fn change_member(
+        &self,
+        actor: Principal,
+        reason: Option<String>,
+        node: NodeName,
+        action: MembershipAction,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>>;
+
+    /// Starts a CA rotation, which then continues automatically. `given` is the new CA's
+    /// certificate and key in PEM. If it is `None`, the leader generates a CA.
+    fn rotate_ca(
+        &self,
+        actor: Principal,
+        reason: Option<String>,
+        given: Option<(String, String)>,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>>;
+
+    /// Sets the address at which this member contacts another, for `cluster moved`. The change is
+    /// local. The cluster state is updated once the members can communicate again.
+    fn set_peer_address(&self, node: &NodeName, peer: &str) -> Result<(), Refusal>;
+}
+
+/// Asks the leader about active and proposed plans. The leader responds because only it has the
+/// health samples of every host.
+pub trait PlanningService {
     /// Asks the leader what the cluster is waiting for and what needs an operator, most urgent
     /// first.
     fn explain(&self) -> BoxFuture<'_, Result<Vec<Wait>, Unavailable>>;
 
     /// Predicts what executing `spec` would do now. Changes nothing.
     fn preview(&self, spec: Spec) -> BoxFuture<'_, Result<Preview, Unavailable>>;
+}
 
+/// Reports the health of the hosts and reads their database logs.
+pub trait HostService {
+    /// Returns the leader's view of every host. If there is no leader, asks each host directly.
+    fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>>;
+
+    /// Returns the last lines of the database log on a member's host.
+    fn database_log(
+        &self,
+        member: MemberId,
+        lines: usize,
+    ) -> BoxFuture<'_, Result<Vec<String>, String>>;
+
+    /// Returns the local host's latest health sample.
+    fn local_host_view(&self) -> HostView;
+}
+
+/// Resolves the digests of release files, and stores and serves those files on the local host.
+pub trait ArtifactService {
     /// Looks up the digest of the file at `url` in the `SHA256SUMS` file beside it.
     fn published_digest(&self, url: String) -> BoxFuture<'_, Result<Digest, String>>;
 
@@ -73,7 +196,10 @@ pub trait Service: Send + Sync + 'static {
     fn read_artifact_chunk(&self, _sha256: Digest, _offset: u64) -> BoxFuture<'_, Option<Piece>> {
         Box::pin(std::future::ready(None))
     }
+}
 
+/// Verifies the TUF metadata of signed release repositories.
+pub trait RepositoryService {
     /// Reads a release repository's metadata and verifies it, starting from this host's own root of
     /// trust.
     fn read_repository(
@@ -81,80 +207,6 @@ pub trait Service: Send + Sync + 'static {
         repository: Repository,
         from: MetadataSource,
     ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>>;
-
-    /// Returns the leader's view of every host. If there is no leader, asks each host directly.
-    fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>>;
-
-    /// Returns the last lines of the database log on a member's host.
-    fn database_log(
-        &self,
-        member: MemberId,
-        lines: usize,
-    ) -> BoxFuture<'_, Result<Vec<String>, String>>;
-
-    /// Returns the local host's latest health sample.
-    fn local_host_view(&self) -> HostView;
-
-    /// Returns the longest time that a client waits for a response while there is no quorum.
-    fn response_timeout(&self) -> Duration;
-
-    /// Returns this member's Raft status without contacting other members.
-    fn consensus(&self) -> RaftStatus;
-
-    fn identity(&self) -> Identity;
-
-    /// Reads up to `limit` journal records that follow `after` in the given order, from the local
-    /// store.
-    fn journal(
-        &self,
-        order: Order,
-        after: Option<JournalCursor>,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>>;
-
-    /// Returns a watcher that wakes when this member applies log entries.
-    fn watch_applied(&self) -> Watcher;
-
-    /// Transfers leadership to the node `to`, and waits until it is the leader.
-    fn transfer_leader(
-        &self,
-        actor: Principal,
-        reason: Option<String>,
-        to: NodeName,
-    ) -> BoxFuture<'_, Result<Reply, WriteError>>;
-
-    /// Promotes, demotes or removes a member, and waits for the change to complete.
-    fn change_member(
-        &self,
-        actor: Principal,
-        reason: Option<String>,
-        node: NodeName,
-        action: MembershipAction,
-    ) -> BoxFuture<'_, Result<Reply, WriteError>>;
-
-    /// Returns the latest state snapshot whose write fence this member applied, with the state as
-    /// of that entry.
-    fn fenced_state(&self) -> Option<FencedState> {
-        None
-    }
-
-    /// Starts a CA rotation, which then continues automatically. `given` is the new CA's
-    /// certificate and key in PEM. If it is `None`, the leader generates a CA.
-    fn rotate_ca(
-        &self,
-        actor: Principal,
-        reason: Option<String>,
-        given: Option<(String, String)>,
-    ) -> BoxFuture<'_, Result<Reply, WriteError>>;
-
-    /// Sets the address at which this member contacts another, for `cluster moved`. The change is
-    /// local. The cluster state is updated once the members can communicate again.
-    fn set_peer_address(&self, node: &NodeName, peer: &str) -> Result<(), Refusal>;
-
-    fn readiness(&self) -> Readiness;
-
-    /// Returns this host's wall clock in Unix milliseconds.
-    fn wall_ms(&self) -> u64;
 }
 
 /// A command to propose, with the caller and reason for the journal and an optional idempotency

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::member_service::MemberService;
-use super::service::{Service as _, WriteError};
+use super::service::{StateService as _, StatusService as _, WriteError};
 
 /// The delay between attempts while there is no leader, or the leader does not respond.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

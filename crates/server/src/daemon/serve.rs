@@ -49,7 +49,8 @@ use crate::control::machine::{PublishedState, StateMachine};
 use crate::control::member_service::{self, Keys, MemberService};
 use crate::control::peers::server::{ServiceCell, handler};
 use crate::control::replica::{Replica, Timeouts};
-use crate::control::{notifier, reconciler, releases, service, snapshots, term};
+use crate::control::service::StatusService as _;
+use crate::control::{notifier, reconciler, releases, snapshots, term};
 
 /// After a fatal store error, the process exits within this time even if shutdown hangs.
 const FATAL_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -359,7 +360,7 @@ fn spawn_background_tasks(
     work.spawn(memory::trim_after_startup());
     work.spawn(rejoin::log_rejoin_instructions(
         replica.member().participation(),
-        service::Service::identity(&*control.member_service).node,
+        control.member_service.identity().node,
     ));
     work.spawn(member_service::maintain_membership(
         control.member_service.clone(),

@@ -33,7 +33,7 @@ use aegis_updates_server::control::member_service::{Keys, LocalHost, MemberServi
 use aegis_updates_server::control::peers::server::{ServiceCell, handler};
 use aegis_updates_server::control::peers::wire::{HostCheck, HostCheckRequest};
 use aegis_updates_server::control::replica::{Replica, Timeouts};
-use aegis_updates_server::control::service::{Service, WriteError};
+use aegis_updates_server::control::service::{StateService as _, StatusService as _, WriteError};
 use aegis_updates_server::control::term;
 use aegis_updates_server::http::middleware::limiter::Limiter;
 use aegis_updates_server::http::router::router;

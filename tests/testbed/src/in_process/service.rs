@@ -31,8 +31,9 @@ use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::{SignedRelease, VerifiedRepository};
 use aegis_updates_server::control::service::{
-    JournalCursor, MembershipAction, MetadataSource, Readiness, Service, Unavailable, WriteError,
-    WriteRequest,
+    ArtifactService, HostService, JournalCursor, MembershipAction, MembershipService,
+    MetadataSource, PlanningService, Readiness, RepositoryService, StateService, StatusService,
+    Unavailable, WriteError, WriteRequest,
 };
 use aegis_updates_server::control::watcher::Watcher;
 use futures_util::FutureExt as _;
@@ -182,7 +183,7 @@ fn founder() -> FormCluster {
     }
 }
 
-impl Service for InMemoryService {
+impl StateService for InMemoryService {
     fn submit(&self, call: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>> {
         ready(self.commit(call.actor, call.reason, call.request, call.command)).boxed()
     }
@@ -199,14 +200,117 @@ impl Service for InMemoryService {
         ready(reading).boxed()
     }
 
-    fn database_log(&self, _: MemberId, _: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
-        ready(Ok(vec!["listening".to_owned()])).boxed()
+    fn response_timeout(&self) -> Duration {
+        Duration::from_secs(2)
     }
 
-    fn local_host_view(&self) -> HostView {
-        HostView::default()
+    fn journal(
+        &self,
+        order: Order,
+        after: Option<JournalCursor>,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>> {
+        let mut records: Vec<_> = self
+            .locked()
+            .journal
+            .iter()
+            .cloned()
+            .map(Arc::new)
+            .collect();
+        records.retain(|record| {
+            let place = (record.index, record.ordinal);
+            after.is_none_or(|after| match order {
+                Order::Oldest => place > after,
+                Order::Newest => place < after,
+            })
+        });
+        if order == Order::Newest {
+            records.reverse();
+        }
+        records.truncate(limit);
+        ready(Ok(records)).boxed()
     }
 
+    fn watch_applied(&self) -> Watcher {
+        Watcher::new(self.applied.subscribe())
+    }
+}
+
+impl StatusService for InMemoryService {
+    fn consensus(&self) -> RaftStatus {
+        RaftStatus {
+            leader: Some(ME),
+            term: 1,
+            role: "leader".into(),
+            voters: vec![ME],
+            learners: Vec::new(),
+            quorum_ack_age_ms: Some(3),
+            applied: self.locked().state.head.applied,
+            changing: false,
+            outdated: false,
+            lost: None,
+        }
+    }
+
+    fn identity(&self) -> Identity {
+        Identity {
+            cluster: "c-1".into(),
+            node: "node-1".parse().expect("a name"),
+            member: ME,
+            ca_fingerprint: Digest::of(b"ca"),
+            peer: "127.0.0.1:7461".into(),
+            insecure_plaintext: false,
+        }
+    }
+
+    fn readiness(&self) -> Readiness {
+        Readiness {
+            database_ready: false,
+            alive: true,
+            member_ready: true,
+        }
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.locked().own_wall_ms
+    }
+}
+
+impl MembershipService for InMemoryService {
+    fn transfer_leader(
+        &self,
+        _: Principal,
+        _: Option<String>,
+        _: NodeName,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        ready(Ok(Reply::Unchanged)).boxed()
+    }
+
+    fn change_member(
+        &self,
+        _: Principal,
+        _: Option<String>,
+        _: NodeName,
+        _: MembershipAction,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        ready(Ok(Reply::Unchanged)).boxed()
+    }
+
+    fn rotate_ca(
+        &self,
+        _: Principal,
+        _: Option<String>,
+        _: Option<(String, String)>,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        ready(Ok(Reply::Unchanged)).boxed()
+    }
+
+    fn set_peer_address(&self, node: &NodeName, _peer: &str) -> Result<(), Refusal> {
+        self.locked().state.node(node).map(drop)
+    }
+}
+
+impl PlanningService for InMemoryService {
     fn explain(&self) -> BoxFuture<'_, Result<Vec<Wait>, Unavailable>> {
         let outcome = self.locked().unavailable.map_or(Ok(Vec::new()), Err);
         ready(outcome).boxed()
@@ -225,7 +329,23 @@ impl Service for InMemoryService {
         };
         ready(Ok(preview)).boxed()
     }
+}
 
+impl HostService for InMemoryService {
+    fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>> {
+        ready(BTreeMap::new()).boxed()
+    }
+
+    fn database_log(&self, _: MemberId, _: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        ready(Ok(vec!["listening".to_owned()])).boxed()
+    }
+
+    fn local_host_view(&self) -> HostView {
+        HostView::default()
+    }
+}
+
+impl ArtifactService for InMemoryService {
     fn published_digest(&self, url: String) -> BoxFuture<'_, Result<Digest, String>> {
         let published = if url.contains("unsigned") {
             Err(format!("no digest of {url}"))
@@ -256,7 +376,9 @@ impl Service for InMemoryService {
         };
         stored.boxed()
     }
+}
 
+impl RepositoryService for InMemoryService {
     /// Lists two signed releases: 1.2.0, and 1.3.0, which is revoked.
     fn read_repository(
         &self,
@@ -299,114 +421,5 @@ impl Service for InMemoryService {
             allows_unsigned: repository.url.ends_with("lax"),
         };
         ready(Ok(read)).boxed()
-    }
-
-    fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>> {
-        ready(BTreeMap::new()).boxed()
-    }
-
-    fn response_timeout(&self) -> Duration {
-        Duration::from_secs(2)
-    }
-
-    fn consensus(&self) -> RaftStatus {
-        RaftStatus {
-            leader: Some(ME),
-            term: 1,
-            role: "leader".into(),
-            voters: vec![ME],
-            learners: Vec::new(),
-            quorum_ack_age_ms: Some(3),
-            applied: self.locked().state.head.applied,
-            changing: false,
-            outdated: false,
-            lost: None,
-        }
-    }
-
-    fn identity(&self) -> Identity {
-        Identity {
-            cluster: "c-1".into(),
-            node: "node-1".parse().expect("a name"),
-            member: ME,
-            ca_fingerprint: Digest::of(b"ca"),
-            peer: "127.0.0.1:7461".into(),
-            insecure_plaintext: false,
-        }
-    }
-
-    fn journal(
-        &self,
-        order: Order,
-        after: Option<JournalCursor>,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>> {
-        let mut records: Vec<_> = self
-            .locked()
-            .journal
-            .iter()
-            .cloned()
-            .map(Arc::new)
-            .collect();
-        records.retain(|record| {
-            let place = (record.index, record.ordinal);
-            after.is_none_or(|after| match order {
-                Order::Oldest => place > after,
-                Order::Newest => place < after,
-            })
-        });
-        if order == Order::Newest {
-            records.reverse();
-        }
-        records.truncate(limit);
-        ready(Ok(records)).boxed()
-    }
-
-    fn watch_applied(&self) -> Watcher {
-        Watcher::new(self.applied.subscribe())
-    }
-
-    fn transfer_leader(
-        &self,
-        _: Principal,
-        _: Option<String>,
-        _: NodeName,
-    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
-        ready(Ok(Reply::Unchanged)).boxed()
-    }
-
-    fn change_member(
-        &self,
-        _: Principal,
-        _: Option<String>,
-        _: NodeName,
-        _: MembershipAction,
-    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
-        ready(Ok(Reply::Unchanged)).boxed()
-    }
-
-    fn rotate_ca(
-        &self,
-        _: Principal,
-        _: Option<String>,
-        _: Option<(String, String)>,
-    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
-        ready(Ok(Reply::Unchanged)).boxed()
-    }
-
-    fn set_peer_address(&self, node: &NodeName, _peer: &str) -> Result<(), Refusal> {
-        self.locked().state.node(node).map(drop)
-    }
-
-    fn readiness(&self) -> Readiness {
-        Readiness {
-            database_ready: false,
-            alive: true,
-            member_ready: true,
-        }
-    }
-
-    fn wall_ms(&self) -> u64 {
-        self.locked().own_wall_ms
     }
 }

@@ -76,7 +76,7 @@ pub trait LocalHost: Send + Sync + 'static {
         ))
     }
 
-    /// See `Service::binary_digest_in_archive`.
+    /// See `ArtifactService::binary_digest_in_archive`.
     fn binary_digest_in_archive(
         &self,
         _url: String,
@@ -134,7 +134,7 @@ pub trait LocalHost: Send + Sync + 'static {
     }
 }
 
-/// The local member's request handler. Implements `Service`.
+/// The local member's request handler. Implements the traits in `control::service`.
 pub struct MemberService {
     replica: Replica,
     identity: Identity,

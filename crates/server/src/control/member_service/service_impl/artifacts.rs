@@ -1,0 +1,39 @@
+//! Implements `ArtifactService` for `MemberService`. The local host does the work, and downloads
+//! only from the cluster's allowed origins.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_host::binary::fetch::peer_fetch::Piece;
+use aegis_updates_host::binary::fetch::upload::Upload;
+use futures_util::future::BoxFuture;
+
+use crate::control::member_service::MemberService;
+use crate::control::service::ArtifactService;
+
+impl ArtifactService for MemberService {
+    fn published_digest(&self, url: String) -> BoxFuture<'_, Result<Digest, String>> {
+        self.local_host
+            .published_digest(url, self.replica.origins())
+    }
+
+    fn binary_digest_in_archive(
+        &self,
+        url: String,
+        archive: Digest,
+    ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
+        let origins = self.replica.origins();
+        self.local_host
+            .binary_digest_in_archive(url, archive, origins)
+    }
+
+    fn store_artifact(
+        &self,
+        sha256: Digest,
+        upload: Upload,
+    ) -> BoxFuture<'_, Result<Digest, String>> {
+        self.local_host.store_artifact(sha256, upload)
+    }
+
+    fn read_artifact_chunk(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
+        self.local_host.read_chunk(sha256, offset)
+    }
+}

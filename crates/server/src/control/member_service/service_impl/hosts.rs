@@ -1,0 +1,111 @@
+//! Implements `HostService` for `MemberService`. Host status comes from the leader, or from each
+//! host if there is no leader.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use aegis_updates_api::member::HostView;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::base::version;
+use futures_util::future::{BoxFuture, join_all};
+
+use crate::control::member_service::MemberService;
+use crate::control::peers::client;
+use crate::control::peers::wire::{self, HostsResponse, LeaderResponse};
+use crate::control::replica::millis;
+use crate::control::service::{HostService, StatusService as _};
+
+/// A host that takes longer to report its own status is shown as unreachable.
+const HOST_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl MemberService {
+    /// On the leader, returns its view of every host.
+    pub fn handle_hosts(&self) -> HostsResponse {
+        if !self.is_leader() {
+            return LeaderResponse::NotLeader;
+        }
+        let consensus = self.replica.consensus();
+        let state = self.replica.state();
+        LeaderResponse::Known(self.replica.evidence().hosts(&state, &consensus))
+    }
+
+    /// Returns the local host's status. Other members request it when there is no leader.
+    pub fn local_status(&self) -> HostView {
+        let last_sample = self
+            .last_sample
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let newest = last_sample.as_ref();
+        HostView {
+            reachable: true,
+            age_ms: newest.map(|(at, _)| millis(at.elapsed())),
+            sample: newest.map(|(_, sample)| sample.clone()),
+            supports: Some(version::Supported::OURS),
+            ..HostView::default()
+        }
+    }
+
+    pub async fn local_database_log(&self, lines: usize) -> Result<Vec<String>, String> {
+        self.local_host.database_log(lines).await
+    }
+
+    async fn collect_hosts(&self) -> BTreeMap<NodeName, HostView> {
+        if self.consensus().leader.is_some() {
+            let here = || -> BoxFuture<'_, _> { Box::pin(ready(self.handle_hosts())) };
+            let within = self.replica.timeouts().read;
+            if let Ok(hosts) = self.call_leader(wire::HOSTS, &(), here, within).await {
+                return hosts;
+            }
+        }
+        self.ask_every_host().await
+    }
+
+    /// Asks each host for its own status, which works without a leader.
+    async fn ask_every_host(&self) -> BTreeMap<NodeName, HostView> {
+        let state = self.replica.state();
+        let peers = self.replica.member().peer_client();
+        let me = self.replica.me();
+        let pending = state.nodes.values().map(|node| {
+            let (name, member, peers) = (node.name.clone(), node.member, &peers);
+            async move {
+                if member == me {
+                    return (name, self.local_status());
+                }
+                let response =
+                    client::request(peers, member, wire::OWN_HOST, &(), HOST_STATUS_TIMEOUT);
+                (name, response.await.unwrap_or_default())
+            }
+        });
+        join_all(pending).await.into_iter().collect()
+    }
+}
+
+impl HostService for MemberService {
+    fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>> {
+        Box::pin(self.collect_hosts())
+    }
+
+    fn database_log(
+        &self,
+        of: MemberId,
+        lines: usize,
+    ) -> BoxFuture<'_, Result<Vec<String>, String>> {
+        Box::pin(async move {
+            if of == self.replica.me() {
+                return self.local_database_log(lines).await;
+            }
+            let (peers, within) = (
+                self.replica.member().peer_client(),
+                self.replica.timeouts().read,
+            );
+            let pending = client::request(&peers, of, wire::LOG, &lines, within).await;
+            pending.map_err(|why| format!("the node's daemon is unreachable: {why}"))?
+        })
+    }
+
+    fn local_host_view(&self) -> HostView {
+        self.local_status()
+    }
+}

@@ -1,0 +1,56 @@
+//! Implements `MembershipService` for `MemberService`. Every change except
+//! `set_peer_address` is forwarded to the leader.
+
+use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::state::Reply;
+use futures_util::future::BoxFuture;
+
+use crate::control::member_service::MemberService;
+use crate::control::peers::wire::{MembershipOperation, MembershipRequest, RotateCaRequest};
+use crate::control::service::{MembershipAction, MembershipService, WriteError};
+
+impl MembershipService for MemberService {
+    fn transfer_leader(
+        &self,
+        actor: Principal,
+        reason: Option<String>,
+        to: NodeName,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        let act = MembershipOperation::Transfer { to };
+        Box::pin(self.change_membership_via_leader(MembershipRequest { actor, reason, act }))
+    }
+
+    fn change_member(
+        &self,
+        actor: Principal,
+        reason: Option<String>,
+        node: NodeName,
+        act: MembershipAction,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        let act = MembershipOperation::Change { node, act };
+        Box::pin(self.change_membership_via_leader(MembershipRequest { actor, reason, act }))
+    }
+
+    fn rotate_ca(
+        &self,
+        actor: Principal,
+        reason: Option<String>,
+        given: Option<(String, String)>,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        let request = RotateCaRequest {
+            actor,
+            reason,
+            given,
+        };
+        Box::pin(self.rotate_ca_via_leader(request))
+    }
+
+    fn set_peer_address(&self, node: &NodeName, peer: &str) -> Result<(), Refusal> {
+        let member = self.replica.state().node(node)?.member;
+        let peers = self.replica.member().peer_client();
+        peers.set_address(member.0, peer);
+        Ok(())
+    }
+}

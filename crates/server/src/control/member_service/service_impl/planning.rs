@@ -1,0 +1,59 @@
+//! Implements `PlanningService` for `MemberService`. A follower forwards each call to the leader.
+
+use std::future::ready;
+use std::time::Duration;
+
+use aegis_updates_api::member::Preview;
+use aegis_updates_core::decision;
+use aegis_updates_core::decision::wait_reasons::Wait;
+use aegis_updates_core::plans::spec::Spec;
+use futures_util::future::BoxFuture;
+
+use crate::control::member_service::MemberService;
+use crate::control::peers::wire::{self, ExplainResponse, LeaderResponse, PreviewRequest};
+use crate::control::service::{PlanningService, Unavailable, WriteError};
+
+/// Long enough for every host to check the release.
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(6);
+
+impl MemberService {
+    /// On the leader, returns what the cluster is waiting for and what needs an operator.
+    pub fn handle_explain(&self) -> ExplainResponse {
+        if !self.is_leader() {
+            return LeaderResponse::NotLeader;
+        }
+        let state = self.replica.state();
+        let consensus = self.replica.consensus();
+        let view = self.replica.evidence().view(&state, &consensus);
+        LeaderResponse::Known(decision::attention::explain(&state, &view))
+    }
+}
+
+impl PlanningService for MemberService {
+    fn explain(&self) -> BoxFuture<'_, Result<Vec<Wait>, Unavailable>> {
+        let within = self.replica.timeouts().read;
+        Box::pin(async move {
+            let here = || -> BoxFuture<'_, _> { Box::pin(ready(self.handle_explain())) };
+            let pending = self.call_leader(wire::EXPLAIN, &(), here, within).await;
+            pending.map_err(to_unavailable)
+        })
+    }
+
+    fn preview(&self, spec: Spec) -> BoxFuture<'_, Result<Preview, Unavailable>> {
+        Box::pin(async move {
+            let request = PreviewRequest { spec };
+            let here = || -> BoxFuture<'_, _> { Box::pin(self.handle_preview(&request)) };
+            let pending = self.call_leader(wire::PREVIEW, &request, here, PREVIEW_TIMEOUT);
+            pending.await.map_err(to_unavailable)
+        })
+    }
+}
+
+/// Converts the error of a read-only request. It changes nothing, so a lost response does not leave
+/// an unknown outcome.
+fn to_unavailable(error: WriteError) -> Unavailable {
+    match error {
+        WriteError::NotWritten(lost) => lost,
+        WriteError::Refused(_) | WriteError::OutcomeUnknown => Unavailable::QuorumLost,
+    }
+}

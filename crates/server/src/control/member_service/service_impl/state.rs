@@ -1,0 +1,80 @@
+//! Implements `StateService` for `MemberService`. Writes go to the leader, and the journal is read
+//! from the local store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_api::member::{Consistency, Order, StateRead};
+use aegis_updates_core::journal::record::Record;
+use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_host::files::run_blocking;
+use futures_util::future::BoxFuture;
+
+use crate::control::member_service::MemberService;
+use crate::control::replica::millis;
+use crate::control::service::{
+    FencedState, JournalCursor, StateService, Unavailable, WriteError, WriteRequest,
+};
+use crate::control::watcher::Watcher;
+
+impl MemberService {
+    async fn read_at(&self, consistency: Consistency) -> Result<StateRead, Unavailable> {
+        match consistency {
+            Consistency::Linearizable => Ok(StateRead {
+                state: self.replica.read().await?,
+                stale_ms: None,
+            }),
+            Consistency::Local => Ok(StateRead {
+                state: self.replica.state(),
+                stale_ms: Some(millis(self.replica.commit_age())),
+            }),
+        }
+    }
+}
+
+impl StateService for MemberService {
+    fn submit(&self, call: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        Box::pin(async move {
+            let written = self.replica.submit(call).await?;
+            Ok(written.reply)
+        })
+    }
+
+    fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<StateRead, Unavailable>> {
+        Box::pin(self.read_at(consistency))
+    }
+
+    fn response_timeout(&self) -> Duration {
+        self.replica.timeouts().write
+    }
+
+    fn journal(
+        &self,
+        order: Order,
+        after: Option<JournalCursor>,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>> {
+        let replica = self.replica.clone();
+        Box::pin(async move {
+            let onwards = after.filter(|_| order == Order::Oldest);
+            let recent = onwards.and_then(|after| replica.published().recent(after, limit));
+            if let Some(recent) = recent {
+                return Ok(recent);
+            }
+            let read = run_blocking(move || replica.journal(order, after, limit)).await;
+            let read = read.map(|records| records.into_iter().map(Arc::new).collect());
+            read.map_err(|error| {
+                tracing::error!(%error, "failed to read the journal");
+                Unavailable::ShuttingDown
+            })
+        })
+    }
+
+    fn watch_applied(&self) -> Watcher {
+        Watcher::new(self.replica.published().watch_index())
+    }
+
+    fn fenced_state(&self) -> Option<FencedState> {
+        self.replica.published().fenced()
+    }
+}

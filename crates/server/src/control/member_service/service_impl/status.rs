@@ -1,0 +1,64 @@
+//! Implements `StatusService` for `MemberService`. Every value comes from the local member.
+
+use aegis_updates_api::member::{Identity, RaftStatus};
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::base::limits::ISOLATED_AFTER;
+use aegis_updates_raft::view::Role;
+
+use crate::control::clock;
+use crate::control::member_service::MemberService;
+use crate::control::replica::millis;
+use crate::control::service::{Readiness, StatusService};
+
+impl StatusService for MemberService {
+    fn consensus(&self) -> RaftStatus {
+        let view = self.replica.consensus();
+        // Raft keeps reporting the last leader after contact is lost, so hide it while this member
+        // is isolated.
+        let has_contact = self.replica.commit_age() < ISOLATED_AFTER.as_duration();
+        let ids = |ids: std::collections::BTreeSet<u64>| ids.into_iter().map(MemberId).collect();
+        RaftStatus {
+            leader: view.leader.filter(|_| has_contact).map(MemberId),
+            term: view.term,
+            role: role_name(view.role).to_owned(),
+            voters: ids(view.voters),
+            learners: ids(view.learners),
+            quorum_ack_age_ms: view.quorum_ack_age.map(millis),
+            applied: view.last_applied.unwrap_or(0),
+            changing: view.membership_changing,
+            lost: self.replica.member().unreachable_reason(),
+            outdated: self.replica.is_outdated(),
+        }
+    }
+
+    fn identity(&self) -> Identity {
+        let issuer = self.key_store.issuer();
+        Identity {
+            ca_fingerprint: issuer.unwrap_or(self.identity.ca_fingerprint),
+            ..self.identity.clone()
+        }
+    }
+
+    fn readiness(&self) -> Readiness {
+        let view = self.replica.consensus();
+        Readiness {
+            database_ready: self.local_host.database_ready(),
+            alive: view.running,
+            member_ready: view.running && view.leader.is_some(),
+        }
+    }
+
+    fn wall_ms(&self) -> u64 {
+        clock::wall_ms(&self.replica.clock().now())
+    }
+}
+
+const fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Learner => "learner",
+        Role::Follower => "follower",
+        Role::Candidate => "candidate",
+        Role::Leader => "leader",
+        Role::Stopped => "stopped",
+    }
+}
