@@ -351,7 +351,7 @@ const PATCHES: &[Patch] = &[
     // Linearizable reads return the member's local state, even if it is stale.
     patch(
         "stale-reads",
-        "crates/server/src/control/member_service/service_impl.rs",
+        "crates/server/src/control/member_service/service_impl/state.rs",
         "            Consistency::Linearizable => Ok(StateRead {",
         "            Consistency::Linearizable if PLANTED => Ok(StateRead {
                 state: self.replica.state(),
