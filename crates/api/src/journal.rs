@@ -98,19 +98,6 @@ pub struct Event {
 }
 
 impl Event {
-    /// Parses one event in the `text/event-stream` format.
-    pub fn parse(text: &str) -> Self {
-        let field = |name: &str| {
-            let mut lines = text.lines();
-            lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
-        };
-        Self {
-            id: field("id").and_then(|cursor| cursor.parse().ok()),
-            event: field("event").map(str::to_owned),
-            data: field("data").map(str::to_owned),
-        }
-    }
-
     /// Builds the last event of a plan's stream, which carries the plan's final status.
     pub fn end(status: &str) -> Self {
         Self {

@@ -16,8 +16,12 @@ use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::spec::Kind;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use sse_stream::{Sse, SseByteStream};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{drain, journal, plan, status};
 use crate::args::Format;
@@ -335,6 +339,52 @@ impl Teller {
     }
 }
 
+/// Decodes the server-sent events of one response.
+struct EventReader {
+    events: BoxStream<'static, Result<Sse, sse_stream::Error>>,
+    /// Set to `true` for every chunk. The decoder discards keep-alive comments, so its output alone
+    /// cannot distinguish a quiet plan from an unreachable member.
+    activity: watch::Receiver<bool>,
+}
+
+#[derive(Debug, PartialEq)]
+enum Received {
+    Event(Event),
+    /// Data arrived, possibly only a keep-alive, and every complete event in it has been returned.
+    Activity,
+}
+
+impl EventReader {
+    fn new(response: reqwest::Response) -> Self {
+        let (sender, activity) = watch::channel(false);
+        let chunks = response.bytes_stream().inspect_ok(move |_| {
+            sender.send_replace(true);
+        });
+        Self {
+            events: SseByteStream::new(chunks).boxed(),
+            activity,
+        }
+    }
+
+    /// Returns `None` if the stream ends, fails or carries no data for `STREAM_TIMEOUT`.
+    async fn next(&mut self) -> Option<Received> {
+        tokio::select! {
+            biased;
+            decoded = self.events.next() => {
+                let Sse { id, event, data, .. } = decoded?.ok()?;
+                let id = id.and_then(|cursor| cursor.parse().ok());
+                Some(Received::Event(Event { id, event, data }))
+            }
+            Ok(()) = self.activity.changed() => Some(Received::Activity),
+            () = sleep(STREAM_TIMEOUT) => None,
+        }
+    }
+
+    fn has_received_data(&self) -> bool {
+        *self.activity.borrow()
+    }
+}
+
 /// The state of the event output, which is kept across reconnections.
 #[derive(Default)]
 struct EventPrinter {
@@ -352,22 +402,20 @@ impl EventPrinter {
         &mut self,
         session: &Session,
         id: &str,
-        mut stream: reqwest::Response,
+        stream: reqwest::Response,
     ) -> Result<bool, Failure> {
-        let mut buffer = String::new();
-        let mut came = false;
-        while let Ok(Ok(Some(chunk))) = timeout(STREAM_TIMEOUT, stream.chunk()).await {
-            came = true;
-            buffer.push_str(&String::from_utf8_lossy(&chunk));
-            while let Some(end) = buffer.find("\n\n") {
-                let event: String = buffer.drain(..end + 2).collect();
-                if self.handle_event(session, id, &event).await {
-                    return Ok(came);
+        let mut reader = EventReader::new(stream);
+        while let Some(received) = reader.next().await {
+            match received {
+                Received::Event(event) => {
+                    if self.handle_event(session, id, &event).await {
+                        break;
+                    }
                 }
+                Received::Activity => self.explain_if_quiet(session).await,
             }
-            self.explain_if_quiet(session).await;
         }
-        Ok(came)
+        Ok(reader.has_received_data())
     }
 
     /// Prints what the plan is waiting for after `QUIET_INTERVAL` without output, so that a log
@@ -384,8 +432,7 @@ impl EventPrinter {
     }
 
     /// Handles one event. Returns `true` if the plan has ended or waits for an operator.
-    async fn handle_event(&mut self, session: &Session, id: &str, text: &str) -> bool {
-        let event = Event::parse(text);
+    async fn handle_event(&mut self, session: &Session, id: &str, event: &Event) -> bool {
         if event.is_end() {
             return true;
         }
@@ -459,5 +506,43 @@ async fn print_estimate(session: &Session) {
             .map(|left| format!(", about {} left", format_duration(left)));
         let left = left.unwrap_or_default();
         note!("{} of {} nodes done{left}", progress.done, progress.total);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::{Stream, stream};
+
+    use super::*;
+
+    fn reader(chunks: impl Stream<Item = Vec<u8>> + Send + 'static) -> EventReader {
+        let body = reqwest::Body::wrap_stream(chunks.map(Ok::<_, std::io::Error>));
+        EventReader::new(http::Response::new(body).into())
+    }
+
+    #[tokio::test]
+    async fn character_split_across_chunks_is_preserved() {
+        let event = Event {
+            id: Some(JournalCursor(12, 3)),
+            event: None,
+            data: Some("Zürich → 東京 🚀".to_owned()),
+        };
+        let bytes = event.to_string().into_bytes();
+        for at in 1..bytes.len() {
+            let (first, second) = bytes.split_at(at);
+            let mut reader = reader(stream::iter([first.to_vec(), second.to_vec()]));
+            let expected = Received::Event(event.clone());
+            assert_eq!(reader.next().await, Some(expected), "split at {at}");
+            assert_eq!(reader.next().await, None);
+        }
+    }
+
+    #[tokio::test]
+    async fn keep_alive_counts_as_activity() {
+        let keep_alive = stream::iter([b": keep-alive\n\n".to_vec()]);
+        let mut reader = reader(keep_alive.chain(stream::pending()));
+        assert!(!reader.has_received_data());
+        assert_eq!(reader.next().await, Some(Received::Activity));
+        assert!(reader.has_received_data());
     }
 }
