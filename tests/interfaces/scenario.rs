@@ -120,7 +120,7 @@ impl Scenario {
     }
 
     fn cancel(&mut self, release: &str, other_plan: &str) {
-        let hour = (time::OffsetDateTime::now_utc().hour() + 12) % 24;
+        let hour = (jiff::Timestamp::now().as_second() / 3_600 + 12) % 24;
         let mut create = self
             .host
             .command(&format!("plan create {release} -o json --window"));

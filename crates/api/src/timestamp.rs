@@ -6,8 +6,12 @@ use std::str::FromStr;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::text::described_as_text;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use jiff::SignedDuration;
+use jiff::civil::{self, DateTime, Time};
+
+/// The Unix epoch in UTC. This module uses `DateTime` because `jiff::Timestamp` ends a day before
+/// the last date that RFC 3339 allows.
+const UNIX_EPOCH: DateTime = civil::datetime(1970, 1, 1, 0, 0, 0, 0);
 
 /// A point in time entered by a user: a duration before now, or an absolute timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,9 +69,53 @@ impl fmt::Display for Moment {
 }
 
 /// Parses an RFC 3339 timestamp into Unix milliseconds.
+///
+/// The layout is checked here, because `jiff` parses a different grammar. For example, it accepts
+/// `20261219T03Z`, and it rejects more than nine fractional digits.
 pub fn wall_ms(text: &str) -> Option<u64> {
-    let at = OffsetDateTime::parse(text, &Rfc3339).ok()?;
-    u64::try_from(at.unix_timestamp_nanos() / 1_000_000).ok()
+    // Any single character may separate the date from the time.
+    let (date, time, rest) = (text.get(..10)?, text.get(11..19)?, text.get(19..)?);
+    let (fraction, offset) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
+    let is_decimal = match fraction.strip_prefix('.') {
+        Some(digits) => digits.bytes().all(|byte| byte.is_ascii_digit()),
+        None => fraction.is_empty(),
+    };
+    if !(has_layout(date, "####-##-##") && has_layout(time, "##:##:##") && is_decimal) {
+        return None;
+    }
+    let fraction = fraction.get(..10).unwrap_or(fraction);
+    let local: DateTime = format!("{date}T{time}{fraction}").parse().ok()?;
+    let mut elapsed = local.duration_since(UNIX_EPOCH) - parse_offset(offset)?;
+    if time.ends_with("60") {
+        // `jiff` reads a leap second as second 59. It is valid only at the end of a UTC month, and
+        // maps to that month's last instant.
+        let utc = UNIX_EPOCH.checked_add(elapsed).ok()?;
+        if (utc.day(), utc.hour(), utc.minute()) != (utc.days_in_month(), 23, 59) {
+            return None;
+        }
+        elapsed = utc.end_of_day().duration_since(UNIX_EPOCH);
+    }
+    u64::try_from(elapsed.as_nanos() / 1_000_000).ok()
+}
+
+/// Parses a UTC offset: `Z`, `+01:00` or `-01:00`.
+fn parse_offset(text: &str) -> Option<SignedDuration> {
+    let (sign, time) = match text.split_at_checked(1)? {
+        ("Z" | "z", "") => return Some(SignedDuration::ZERO),
+        ("+", time) if has_layout(time, "##:##") => (1, time),
+        ("-", time) if has_layout(time, "##:##") => (-1, time),
+        _ => return None,
+    };
+    Some(time.parse::<Time>().ok()?.duration_since(Time::MIN) * sign)
+}
+
+/// Returns whether `text` matches `layout`, in which `#` stands for a digit.
+fn has_layout(text: &str, layout: &str) -> bool {
+    let matches = |(byte, expected): (u8, u8)| match expected {
+        b'#' => byte.is_ascii_digit(),
+        _ => byte == expected,
+    };
+    text.len() == layout.len() && text.bytes().zip(layout.bytes()).all(matches)
 }
 
 /// Formats Unix milliseconds as RFC 3339. Returns `None` if the time is out of range, or if it is
@@ -76,9 +124,8 @@ pub fn rfc3339(wall_ms: u64) -> Option<String> {
     if wall_ms == 0 {
         return None;
     }
-    let nanoseconds = i128::from(wall_ms) * 1_000_000;
-    let at = OffsetDateTime::from_unix_timestamp_nanos(nanoseconds).ok()?;
-    at.format(&Rfc3339).ok()
+    let elapsed = SignedDuration::from_millis(i64::try_from(wall_ms).ok()?);
+    Some(format!("{}Z", UNIX_EPOCH.checked_add(elapsed).ok()?))
 }
 
 #[cfg(test)]
@@ -91,6 +138,32 @@ mod tests {
         assert_eq!(text.as_deref(), Some("2026-11-18T11:06:40.123Z"));
         assert_eq!((rfc3339(u64::MAX), rfc3339(0)), (None, None));
         assert_eq!(text.as_deref().and_then(wall_ms), Some(1_795_000_000_123));
+    }
+
+    #[test]
+    fn wall_ms_accepts_only_rfc3339() {
+        for (text, utc) in [
+            ("2026-11-18_11:07:00.120z", "2026-11-18T11:07:00.12Z"),
+            (
+                "2026-11-18T11:07:00.0019999999Z",
+                "2026-11-18T11:07:00.001Z",
+            ),
+            ("2016-12-31T18:59:60-05:00", "2016-12-31T23:59:59.999Z"),
+            ("9999-12-31T23:59:59Z", "9999-12-31T23:59:59Z"),
+        ] {
+            assert_eq!(wall_ms(text).and_then(rfc3339).as_deref(), Some(utc));
+        }
+        for bad in [
+            "20261118T110700Z",
+            "2026-11-18T11:07:60Z",
+            "2026-11-18T11:07:00,5Z",
+            "2026-11-18T11:07:00+01",
+            "2026-11-18T11:07:00+24:00",
+            "2026-11-18T11:07:00Z[UTC]",
+            "1969-12-31T23:59:59Z",
+        ] {
+            assert_eq!(wall_ms(bad), None, "{bad}");
+        }
     }
 
     #[test]

@@ -4,12 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aegis_updates_api::journal;
+use aegis_updates_api::{journal, timestamp};
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::progress::Step;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::api::{self, Api};
 use super::error::Error;
@@ -184,9 +182,8 @@ fn convert_record(record: journal::Record) -> Result<Record, Error> {
 }
 
 fn unix_ms(text: &str) -> Result<u64, Error> {
-    let at = OffsetDateTime::parse(text, &Rfc3339)
-        .map_err(|why| Error(format!("invalid timestamp `{text}` in the journal: {why}")))?;
-    Ok(u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or_default())
+    timestamp::wall_ms(text)
+        .ok_or_else(|| Error(format!("invalid timestamp `{text}` in the journal")))
 }
 
 fn is_step(status: &str) -> bool {
