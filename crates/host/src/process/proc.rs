@@ -4,7 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+
+use procfs::net::{TcpNetEntry, TcpState};
+use procfs::process::Stat;
+use procfs::{FromRead as _, ProcError};
 
 use super::idle;
 use crate::install::Install;
@@ -16,55 +21,30 @@ const DEPTH_MAX: usize = 64;
 /// Returns the process's start time in clock ticks since boot, which identifies it together with
 /// the PID. Returns `None` if the process does not exist or is a zombie.
 pub fn start_ticks(pid: u32) -> Option<u64> {
-    let stat = Stat::read(pid)?;
-    (!stat.exited).then_some(stat.start_ticks)
+    let stat = read_stat(pid)?;
+    (!matches!(stat.state, 'Z' | 'X' | 'x')).then_some(stat.starttime)
 }
 
 /// Like `start_ticks`, but also works for a child that has exited and has not been reaped.
 pub fn start_ticks_including_zombie(pid: u32) -> Option<u64> {
-    Stat::read(pid).map(|stat| stat.start_ticks)
+    read_stat(pid).map(|stat| stat.starttime)
 }
 
 /// Returns the process's session ID, which is the PID of the session leader.
 pub fn session(pid: u32) -> Option<u32> {
-    Stat::read(pid).map(|stat| stat.session)
+    u32::try_from(read_stat(pid)?.session).ok()
 }
 
 /// Returns the parent's PID, or `None` for PID 1 and for a process that no longer exists.
 pub fn parent(pid: u32) -> Option<u32> {
-    let parent = Stat::read(pid)?.parent;
+    let parent = u32::try_from(read_stat(pid)?.ppid).ok()?;
     (parent != 0).then_some(parent)
 }
 
-struct Stat {
-    exited: bool,
-    parent: u32,
-    session: u32,
-    start_ticks: u64,
-}
-
-impl Stat {
-    fn read(pid: u32) -> Option<Self> {
-        Self::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
-    }
-
-    /// Parses the format of proc_pid_stat(5). The command name in parentheses can itself contain
-    /// spaces and parentheses.
-    fn parse(text: &str) -> Option<Self> {
-        let (_, rest) = text.rsplit_once(')')?;
-        let mut fields = rest.split_ascii_whitespace();
-        let exited = matches!(fields.next()?, "Z" | "X" | "x");
-        // Fields 4 (ppid), 6 (session) and 22 (starttime). The state above is field 3.
-        let parent = fields.next()?.parse().ok()?;
-        let session = fields.nth(1)?.parse().ok()?;
-        let start_ticks = fields.nth(15)?.parse().ok()?;
-        Some(Self {
-            exited,
-            parent,
-            session,
-            start_ticks,
-        })
-    }
+fn read_stat(pid: u32) -> Option<Stat> {
+    let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
+    // The kernel reports session -1 for a process that is being reaped.
+    (stat.session >= 0).then_some(stat)
 }
 
 /// Opens the file that the process is executing, even if its path now refers to another file.
@@ -207,7 +187,7 @@ pub struct Listening {
 pub fn listening(port: u16) -> io::Result<Listening> {
     let inodes: Vec<u64> = sockets()?
         .into_iter()
-        .filter(|socket| socket.local.port == port && socket.state == State::Listen)
+        .filter(|socket| socket.local_address.port() == port && socket.state == TcpState::Listen)
         .map(|socket| socket.inode)
         .collect();
     Ok(Listening {
@@ -224,11 +204,11 @@ pub fn listening(port: u16) -> io::Result<Listening> {
 /// `port`, or on no port yet.
 pub fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
     let mut listening = sockets().ok()?;
-    listening.retain(|socket| socket.state == State::Listen);
+    listening.retain(|socket| socket.state == TcpState::Listen);
     let (there, others): (Vec<_>, Vec<_>) = listening
         .iter()
-        .partition(|socket| socket.local.port == port);
-    let holds = |sockets: &[&Socket]| {
+        .partition(|socket| socket.local_address.port() == port);
+    let holds = |sockets: &[&TcpNetEntry]| {
         let inodes: Vec<u64> = sockets.iter().map(|socket| socket.inode).collect();
         count_held_sockets(pid, &inodes) > 0
     };
@@ -237,23 +217,28 @@ pub fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
         return None;
     }
     let own_pid = others.into_iter().find(|socket| holds(&[socket]));
-    own_pid.map(|socket| socket.local.port)
+    own_pid.map(|socket| socket.local_address.port())
 }
 
 /// Counts the established connections to local port `port` that are not idle and whose client is
 /// not process `own_pid`. These are the requests that a drained database is still serving.
 pub fn connections(port: u16, own_pid: u32) -> io::Result<usize> {
     let mut established = sockets()?;
-    established.retain(|socket| socket.state == State::Established);
-    let far_ends = established.iter().filter(|end| end.remote.port == port);
-    let clients: BTreeMap<(&Endpoint, &Endpoint), u64> = far_ends
-        .map(|end| ((&end.remote, &end.local), end.inode))
+    established.retain(|socket| socket.state == TcpState::Established);
+    let far_ends = established
+        .iter()
+        .filter(|end| end.remote_address.port() == port);
+    let clients: BTreeMap<(SocketAddr, SocketAddr), u64> = far_ends
+        .map(|end| ((end.remote_address, end.local_address), end.inode))
         .collect();
     // Without socket diagnostics, every connection counts as active.
     let idle = idle::idle_connections(port).unwrap_or_default();
-    let is_served = |end: &&Socket| end.local.port == port && !idle.contains(&end.inode);
+    let is_served =
+        |end: &&TcpNetEntry| end.local_address.port() == port && !idle.contains(&end.inode);
     let served = established.iter().filter(is_served);
-    let served: Vec<(&Endpoint, &Endpoint)> = served.map(|end| (&end.local, &end.remote)).collect();
+    let served: Vec<(SocketAddr, SocketAddr)> = served
+        .map(|end| (end.local_address, end.remote_address))
+        .collect();
     let on_this_host = served.iter().filter_map(|ends| clients.get(ends).copied());
     let on_this_host: Vec<u64> = on_this_host.collect();
     let ours = if on_this_host.is_empty() {
@@ -264,78 +249,24 @@ pub fn connections(port: u16, own_pid: u32) -> io::Result<usize> {
     Ok(served.len() - ours)
 }
 
-/// The prefix `::ffff:0:0/96`. The kernel prints each 32-bit word in native byte order.
-#[cfg(target_endian = "little")]
-const IPV4_MAPPED: &str = "0000000000000000FFFF0000";
-#[cfg(target_endian = "big")]
-const IPV4_MAPPED: &str = "00000000000000000000FFFF";
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
-    Established,
-    Listen,
-    Other,
-}
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Endpoint {
-    /// In the kernel's hexadecimal notation. An IPv4-mapped IPv6 address is reduced to its IPv4
-    /// form.
-    address: String,
-    port: u16,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-struct Socket {
-    local: Endpoint,
-    remote: Endpoint,
-    state: State,
-    inode: u64,
-}
-
-fn sockets() -> io::Result<Vec<Socket>> {
+/// Lists the TCP sockets. IPv4-mapped IPv6 addresses are reduced to their IPv4 form, so that both
+/// ends of a connection report the same addresses.
+fn sockets() -> io::Result<Vec<TcpNetEntry>> {
     let mut found = Vec::new();
-    for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
-        match fs::read_to_string(table) {
-            Ok(text) => found.extend(text.lines().skip(1).filter_map(Socket::parse)),
+    for table in [procfs::net::tcp, procfs::net::tcp6] {
+        match table() {
+            Ok(sockets) => found.extend(sockets),
             // A kernel without IPv6 has no second table.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
+            Err(ProcError::NotFound(_)) => {}
+            Err(error) => return Err(io::Error::other(error)),
+        }
+    }
+    for socket in &mut found {
+        for address in [&mut socket.local_address, &mut socket.remote_address] {
+            address.set_ip(address.ip().to_canonical());
         }
     }
     Ok(found)
-}
-
-impl Endpoint {
-    fn parse(text: &str) -> Option<Self> {
-        let (address, port) = text.rsplit_once(':')?;
-        let address = address.strip_prefix(IPV4_MAPPED).unwrap_or(address);
-        Some(Self {
-            address: address.to_owned(),
-            port: u16::from_str_radix(port, 16).ok()?,
-        })
-    }
-}
-
-impl Socket {
-    /// Parses a line of `/proc/net/tcp`: `sl local_address rem_address st tx:rx tr:tm->when
-    /// retrnsmt uid timeout inode …`.
-    fn parse(line: &str) -> Option<Self> {
-        let mut fields = line.split_ascii_whitespace();
-        let local = Endpoint::parse(fields.nth(1)?)?;
-        let remote = Endpoint::parse(fields.next()?)?;
-        let state = match fields.next()? {
-            "01" => State::Established,
-            "0A" => State::Listen,
-            _ => State::Other,
-        };
-        Some(Self {
-            local,
-            remote,
-            state,
-            inode: fields.nth(5)?.parse().ok()?,
-        })
-    }
 }
 
 fn find_socket_owner(inodes: &[u64]) -> io::Result<Option<u32>> {
@@ -370,19 +301,14 @@ mod tests {
     const NO_PID: u32 = u32::MAX;
 
     #[test]
-    fn parses_stat_with_spaces_and_parentheses_in_name() {
-        let line = "42 (a) (b c) S 1 42 7 0 -1 4194560 1 0 0 0 1 2 0 0 20 0 1 0 987654 1 1";
-        let stat = Stat::parse(line).unwrap();
-        assert_eq!(
-            (stat.exited, stat.parent, stat.session, stat.start_ticks),
-            (false, 1, 7, 987654)
-        );
-        assert!(
-            Stat::parse("42 (x) Z 1 42 7 0 -1 0 1 0 0 0 1 2 0 0 20 0 1 0 5")
-                .unwrap()
-                .exited
-        );
-        assert!(Stat::parse("42 (x").is_none());
+    fn reads_stat_with_parentheses_and_invalid_utf8_in_name() {
+        let check = || {
+            rustix::thread::set_name(c"a) (b \xff").unwrap();
+            let thread = u32::try_from(rustix::thread::gettid().as_raw_pid()).unwrap();
+            assert!(start_ticks(thread).is_some());
+            assert_eq!(parent(thread), parent(std::process::id()));
+        };
+        std::thread::spawn(check).join().unwrap();
     }
 
     /// systemd runs the daemon in its own mount namespace. If such a process were missed, `doctor`
@@ -481,21 +407,5 @@ mod tests {
             let found = (counted(NO_PID), counted(std::process::id()));
             assert_eq!(found, (1, 0), "{listen}");
         }
-    }
-
-    #[test]
-    fn parses_ipv6_socket_lines() {
-        let line = "   0: 00000000000000000000000001000000:1D24 00000000000000000000000000000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 12345 1 0000000000000000 100 0 0 10 0";
-        let end = |address: &str, port| Endpoint {
-            address: address.to_owned(),
-            port,
-        };
-        let expected = Socket {
-            local: end("00000000000000000000000001000000", 7460),
-            remote: end("00000000000000000000000000000000", 0),
-            state: State::Listen,
-            inode: 12345,
-        };
-        assert_eq!(Socket::parse(line), Some(expected));
     }
 }
