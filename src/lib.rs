@@ -1,4 +1,32 @@
-//! A rolling updater for quorum databases: a daemon beside every database node, one Raft group of daemons.
+//! A rolling updater for clustered databases.
+//!
+//! An `aegis-updates` daemon runs next to each database node, and the daemons form one Raft group
+//! that coordinates updates. This crate lets a Rust program on a cluster host control them.
+//!
+//! # Modules
+//!
+//! These modules are clients of the local daemon. They connect to its control socket,
+//! `/run/aegis-updates/control.sock`, or to the path in [`orchestrator::CONTROL_SOCKET_VARIABLE`].
+//!
+//! - [`orchestrator`] creates, executes and reads update plans.
+//! - [`maintenance`] takes state snapshots, uses the cache, evaluates the activation policy and
+//!   rolls a release one scope at a time.
+//! - [`rollback`] rolls back the nodes of a finished plan.
+//! - [`version`] reports the version that each node runs.
+//!
+//! These modules need no daemon, and neither does [`rollback::restore_backup`]:
+//!
+//! - [`binary`] downloads, verifies, backs up and installs binaries.
+//! - [`health`] probes a database's health endpoint.
+//!
+//! # Features
+//!
+//! The `daemon` feature is enabled by default. It builds the `aegis-updates` binary and adds the
+//! `cli`, `config` and `daemon` modules, which embed the command line or the daemon in another
+//! program. With `default-features = false`, the crate has only the modules above and does not
+//! depend on RocksDB or openraft.
+
+#![warn(missing_docs)]
 
 #[cfg(feature = "daemon")]
 pub mod cli;
@@ -7,25 +35,43 @@ pub mod config;
 #[cfg(feature = "daemon")]
 pub mod daemon;
 pub mod maintenance;
-
 pub mod orchestrator;
-
 pub mod rollback;
-
 pub mod version;
 
-/// Binary management in the first seed's names: the code the agent runs.
+/// Downloads, verifies, backs up and installs binaries, with the same code that the daemon uses.
+///
+/// An installation calls [`download_binary`](binary::download_binary),
+/// [`stage_binary`](binary::stage_binary), [`backup_current_binary`](binary::backup_current_binary),
+/// [`prepare`](binary::prepare) and [`apply_binary`](binary::apply_binary), in that order. None of
+/// them stops or restarts the database.
 pub mod binary {
-    pub use aegis_updates_core::plans::origins::Origins;
-    // Callers need these to construct the arguments of the functions above.
-    pub use aegis_updates_host::binary::Client;
+    pub use aegis_updates_core::base::digest::{Digest, Malformed as MalformedDigest};
+    pub use aegis_updates_core::base::duration::Millis;
+    pub use aegis_updates_core::base::failure::Class as FailureClass;
+    pub use aegis_updates_core::plans::origins::{NotAllowed, Origins};
+    // Not exported as `Error`, which would be ambiguous for callers that also glob-import
+    // `orchestrator` or `maintenance`.
+    pub use aegis_updates_host::binary::Error as BinaryError;
+    pub use aegis_updates_host::binary::disk_space::{DiskSpace, SpaceShortage};
+    pub use aegis_updates_host::binary::fetch::download::Downloaded;
+    pub use aegis_updates_host::binary::fetch::fetch_error::FetchError;
+    pub use aegis_updates_host::binary::fetch::origin::Origin;
+    pub use aegis_updates_host::binary::install::backup::Backup;
+    pub use aegis_updates_host::binary::stage::Staged;
     pub use aegis_updates_host::binary::{
-        Limits, Running, apply_binary, backup_current_binary, download_binary, prepare,
-        stage_binary, verify_sha256,
+        Applied, ArchiveFault, Client, FetchConfig, Limits, Prepared, Running, apply_binary,
+        backup_current_binary, download_binary, prepare, stage_binary, verify_sha256,
     };
+    pub use aegis_updates_host::files::Error as FileError;
+    pub use aegis_updates_host::install::Install;
 }
 
-/// Health verification in the first seed's names: the code the agent runs.
+/// Probes a database's Aegis-style `/health` endpoint, with the same code that the daemon uses.
 pub mod health {
-    pub use aegis_updates_host::health::{HealthCheck, check_node_health, wait_for_healthy};
+    pub use aegis_updates_core::base::failure::Class as FailureClass;
+    pub use aegis_updates_host::adapter::HealthSample;
+    pub use aegis_updates_host::health::{
+        Error as HealthError, HealthCheck, check_node_health, wait_for_healthy,
+    };
 }

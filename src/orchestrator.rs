@@ -1,5 +1,7 @@
-//! The library's face in the first seed's names. It talks to this host's daemon over its control socket;
-//! the daemons roll the cluster. Nothing is decided here.
+//! Creates, executes and reads update plans.
+//!
+//! [`UpdateOrchestrator`] is a client of the local daemon's control socket. The daemons run the
+//! plan, so it continues if the calling program exits.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -16,11 +18,12 @@ use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::plans::version;
 use serde::de::DeserializeOwned;
 
-/// Where the daemon's control socket lies, when it is not in the usual place.
+/// The environment variable that overrides the path of the daemon's control socket.
 pub const CONTROL_SOCKET_VARIABLE: &str = "AEGIS_UPDATES_CONTROL_SOCKET";
-const CONTROL_SOCKET: &str = "/run/aegis-updates/control.sock";
-/// Longer than a change of leader, so that one in between goes unnoticed.
+const DEFAULT_CONTROL_SOCKET: &str = "/run/aegis-updates/control.sock";
+/// The timeout of one request. It is longer than a leader election, so a request survives one.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Creates and executes update plans on the cluster that this host belongs to.
 #[derive(Debug, Clone)]
@@ -30,39 +33,57 @@ pub struct UpdateOrchestrator {
     skip_rehearsal: bool,
 }
 
-/// A node as the caller knows it. `node_id` is the node's name in the cluster.
+/// A node to update. Only `node_id` is used, because the daemons discover the rest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterNode {
+    /// The node's name in the cluster, as `aegis-updates status` shows it.
     pub node_id: String,
+    /// A display name. Ignored.
     pub name: String,
+    /// The database's address. Ignored.
     pub address: String,
-    /// A hint. Who leads is Raft's answer.
+    /// Ignored. The daemons determine the leader from Raft.
     pub is_leader: bool,
 }
 
+/// The state of a plan at the time that it was read.
 #[derive(Debug, Clone, PartialEq)]
 pub struct UpdatePlan {
+    /// The plan's ID, such as `p-17`.
     pub id: String,
+    /// The version to roll. Empty if the plan has no release, as in a rollback.
     pub version: String,
+    /// The release's URL, with secrets redacted. Empty if the plan has no release.
     pub binary_url: String,
+    /// The release's SHA-256 digest in hexadecimal. Empty if the plan has no release.
     pub sha256: String,
+    /// The plan's status.
     pub status: UpdateStatus,
-    /// Each node's status by its name.
+    /// Each node's name and status, such as `("db1", "Updated")`, sorted by name.
     pub node_statuses: Vec<(String, String)>,
 }
 
-/// The seed's name for what the API says.
+/// The status of a plan.
 pub use aegis_updates_api::plan::PlanStatus as UpdateStatus;
 
-/// What went wrong, with the stable code of the API or of the check made here.
+/// An error from the daemon or from the library's own validation.
+///
+/// Every call to the daemon can fail with `no_daemon` if the control socket is missing or the
+/// daemon does not respond. A write can also fail with `outcome_unknown`, which means that it may
+/// have been applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {
+    /// A stable `snake_case` code: one of the HTTP API's, or one that the method documents.
     pub code: String,
+    /// A human-readable description.
     pub detail: String,
 }
 
 impl UpdateOrchestrator {
-    /// `binary` and `data_dir` are the daemon's to know; they are taken for the seed's sake and not read.
+    /// Creates a client of the local daemon, without connecting to it.
+    ///
+    /// Both arguments are ignored, because each daemon reads these paths from its own
+    /// configuration.
     pub fn new(_binary: impl Into<PathBuf>, _data_dir: impl Into<PathBuf>) -> Self {
         Self {
             socket: control_socket(),
@@ -71,7 +92,8 @@ impl UpdateOrchestrator {
         }
     }
 
-    /// Lets plans and rollbacks proceed even if data in this model, such as `"vault"`, would be lost.
+    /// Lets plans and rollbacks proceed even if data in this model, such as `"vault"`, would be
+    /// lost.
     #[must_use]
     pub fn accept_loss(mut self, model: impl Into<String>) -> Self {
         self.accept_loss.push(model.into());
@@ -85,7 +107,15 @@ impl UpdateOrchestrator {
         self
     }
 
-    /// Creates a Pending plan. Malformed input is refused before the daemon is asked.
+    /// Creates a pending plan that updates `nodes`. Start it with [`Self::execute_plan`].
+    ///
+    /// This blocks the calling thread, but does not panic inside a Tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// Returns `malformed_sha256`, `malformed_version` or `empty_nodes` without contacting the
+    /// daemon if an argument is invalid. Returns the daemon's error if it rejects the plan, for
+    /// example because the URL is not allowed.
     pub fn create_plan(
         &self,
         version: &str,
@@ -113,15 +143,20 @@ impl UpdateOrchestrator {
             skip_rehearsal: self.skip_rehearsal,
             ..CreatePlan::of(Kind::Update)
         };
-        let answer: PlanWriteResponse =
-            self.apart(|client| async move { client.post("/plan", &body).await })?;
-        match answer.plan {
+        let response: PlanWriteResponse =
+            self.call_blocking(|client| async move { client.post("/plan", &body).await })?;
+        match response.plan {
             PlanRef::Whole(plan) => Ok((*plan).into()),
             PlanRef::Named { id } => self.get_plan(&id.to_string()),
         }
     }
 
-    /// Starts the plan and waits for its end: `Ok` when every node runs the new binary.
+    /// Starts a plan and waits until it completes. Dropping the future does not cancel the plan.
+    ///
+    /// # Errors
+    ///
+    /// Returns the daemon's error if the plan cannot start. Returns `plan_failed`,
+    /// `plan_rolled_back`, `plan_cancelled` or `plan_paused` if it starts but does not complete.
     pub async fn execute_plan(&self, id: &str) -> Result<(), Error> {
         let client = self.client()?;
         let body = Execute {
@@ -130,11 +165,11 @@ impl UpdateOrchestrator {
             basis: None,
         };
         client.post::<PlanWriteResponse>("/execute", &body).await?;
-        completed(&client, id).await
+        wait_for_completion(&client, id).await
     }
 
-    /// Has these nodes of a finished plan rolled back by a plan of its own, and waits for its end.
-    pub(crate) async fn take_back(&self, id: &str, nodes: &[ClusterNode]) -> Result<(), Error> {
+    /// Starts a rollback plan for these nodes of a finished plan, and waits until it completes.
+    pub(crate) async fn roll_back(&self, id: &str, nodes: &[ClusterNode]) -> Result<(), Error> {
         let names = nodes.iter().map(|node| node.node_id.clone());
         let body = RollBack {
             nodes: Some(names.collect()),
@@ -144,22 +179,30 @@ impl UpdateOrchestrator {
         let client = self.client()?;
         let path = format!("/plans/{id}/rollback");
         let started: PlanWriteResponse = client.post(&path, &body).await?;
-        completed(&client, &started.plan.id().to_string()).await
+        wait_for_completion(&client, &started.plan.id().to_string()).await
     }
 
+    /// Returns the current state of a plan.
+    ///
+    /// This blocks the calling thread, but does not panic inside a Tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// Returns `unknown_plan` if the plan does not exist.
     pub fn get_plan(&self, id: &str) -> Result<UpdatePlan, Error> {
         let path = format!("/status/{id}");
-        let answer: PlanResponse = self.apart(|client| async move { client.get(&path).await })?;
-        Ok(answer.plan.into())
+        let response: PlanResponse =
+            self.call_blocking(|client| async move { client.get(&path).await })?;
+        Ok(response.plan.into())
     }
 
     fn client(&self) -> Result<Client, Error> {
         connect(&self.socket)
     }
 
-    /// Runs one call on a thread and runtime of its own, so that a caller inside a runtime may be
-    /// synchronous all the same.
-    fn apart<T, F, Fut>(&self, call: F) -> Result<T, Error>
+    /// Runs one request to completion. It uses a separate thread and runtime, because `block_on`
+    /// panics if the caller is already inside a runtime.
+    fn call_blocking<T, F, Fut>(&self, call: F) -> Result<T, Error>
     where
         T: DeserializeOwned + Send,
         F: FnOnce(Client) -> Fut + Send,
@@ -182,12 +225,13 @@ impl UpdateOrchestrator {
     }
 }
 
-/// Where this host's daemon answers.
+/// Returns the path of the local daemon's control socket.
 pub(crate) fn control_socket() -> PathBuf {
-    let given = std::env::var_os(CONTROL_SOCKET_VARIABLE).map(PathBuf::from);
-    given.unwrap_or_else(|| PathBuf::from(CONTROL_SOCKET))
+    let configured = std::env::var_os(CONTROL_SOCKET_VARIABLE).map(PathBuf::from);
+    configured.unwrap_or_else(|| PathBuf::from(DEFAULT_CONTROL_SOCKET))
 }
 
+/// Creates a client for the control socket, or returns `no_daemon` if the socket does not exist.
 pub(crate) fn connect(socket: &Path) -> Result<Client, Error> {
     if !socket.exists() {
         let detail = format!(
@@ -205,11 +249,11 @@ pub(crate) fn connect(socket: &Path) -> Result<Client, Error> {
     Client::new(settings).map_err(Error::from)
 }
 
-/// Waits for the plan's end: `Ok` when it is Completed.
-async fn completed(client: &Client, id: &str) -> Result<(), Error> {
+/// Polls a plan until it ends or pauses. Succeeds only if the plan completes.
+async fn wait_for_completion(client: &Client, id: &str) -> Result<(), Error> {
     loop {
         let PlanResponse { plan, .. } = client.get(&format!("/status/{id}")).await?;
-        let ended = match plan.status {
+        let failure = match plan.status {
             PlanStatus::Completed => return Ok(()),
             PlanStatus::Pending | PlanStatus::InProgress | PlanStatus::RollingBack => None,
             PlanStatus::Paused => Some("plan_paused"),
@@ -217,14 +261,14 @@ async fn completed(client: &Client, id: &str) -> Result<(), Error> {
             PlanStatus::RolledBack => Some("plan_rolled_back"),
             PlanStatus::Cancelled => Some("plan_cancelled"),
         };
-        if let Some(code) = ended {
+        if let Some(code) = failure {
             let detail = plan
                 .detail
                 .as_deref()
                 .unwrap_or("no reason was recorded; see the journal");
             return Err(Error::new(code, format!("plan {id}: {detail}")));
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,20 +1,29 @@
-//! Rollback operations in the first seed's names. A file is put back by the code that the agent runs; nodes
-//! are put back by the daemons, which alone may stop a database. Nothing is decided here.
+//! Rolls back nodes of a finished plan, or restores a single binary.
+//!
+//! [`rollback_node`] and [`rollback_nodes`] ask the daemons to run a rollback plan, which drains
+//! and restarts each database. [`restore_backup`] only replaces a local file, and needs no daemon.
 
 use std::path::Path;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_host::binary::{Applied, Error, apply_binary, is_durably_installed, prepare};
+use aegis_updates_host::binary::{apply_binary, is_durably_installed, prepare};
 
+pub use crate::binary::{Applied, BinaryError, Digest};
 use crate::orchestrator::{self, ClusterNode, UpdateOrchestrator};
 
-/// Puts a kept binary back over the install path, if it is the expected one. At every instant the path
-/// is exactly the old or exactly the new file; a process that runs the other goes on until it is restarted.
+/// Atomically replaces the binary at `install_path` with a copy of `backup`.
+///
+/// If the installed binary already has the `expected` digest, nothing changes. A running process
+/// keeps executing the replaced binary until it is restarted.
+///
+/// # Errors
+///
+/// Returns an error if the backup's SHA-256 digest is not `expected`, or if [`prepare`] or
+/// [`apply_binary`] fails for another reason.
 pub async fn restore_backup(
     backup: &Path,
     install_path: &Path,
     expected: &Digest,
-) -> Result<Applied, Error> {
+) -> Result<Applied, BinaryError> {
     if is_durably_installed(install_path, expected).await? {
         return Ok(Applied::AlreadyInstalled);
     }
@@ -22,7 +31,11 @@ pub async fn restore_backup(
     apply_binary(&prepared).await
 }
 
-/// Takes one node of a finished plan back: its backup restored, its database restarted and healthy.
+/// Rolls back one node of a finished plan, and waits until it is healthy on its previous binary.
+///
+/// # Errors
+///
+/// Returns the same errors as [`rollback_nodes`].
 pub async fn rollback_node(
     orchestrator: &UpdateOrchestrator,
     plan_id: &str,
@@ -31,14 +44,20 @@ pub async fn rollback_node(
     rollback_nodes(orchestrator, plan_id, std::slice::from_ref(node)).await
 }
 
-/// Takes several nodes of a finished plan back, one after another as far as the plan's strategy says;
-/// who leads goes last. Returns when all of them are back.
+/// Rolls back several nodes of a finished plan, and waits until all of them are healthy on their
+/// previous binaries. The leader's node is rolled back last.
+///
+/// # Errors
+///
+/// Returns the daemon's error if it rejects the rollback, such as `unknown_plan` or
+/// `nothing_to_roll_back`. Returns `plan_failed`, `plan_rolled_back`, `plan_cancelled` or
+/// `plan_paused` if the rollback plan does not complete.
 pub async fn rollback_nodes(
     orchestrator: &UpdateOrchestrator,
     plan_id: &str,
     nodes: &[ClusterNode],
 ) -> Result<(), orchestrator::Error> {
-    orchestrator.take_back(plan_id, nodes).await
+    orchestrator.roll_back(plan_id, nodes).await
 }
 
 #[cfg(test)]
@@ -49,17 +68,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_backup_is_restored_once_and_a_wrong_one_not_at_all() {
-        let place = tempfile::tempdir().unwrap();
-        let (backup, install_path) = (place.path().join("old"), place.path().join("database"));
+    async fn restore_is_idempotent_and_rejects_a_wrong_digest() {
+        let directory = tempfile::tempdir().unwrap();
+        let (backup, install_path) = (
+            directory.path().join("old"),
+            directory.path().join("database"),
+        );
         fs::write(&backup, b"the old binary").unwrap();
         fs::write(&install_path, b"the new binary").unwrap();
         fs::set_permissions(&install_path, fs::Permissions::from_mode(0o750)).unwrap();
         let old = Digest::of(b"the old binary");
 
         let other = Digest::of(b"another binary");
-        let refused = restore_backup(&backup, &install_path, &other).await;
-        assert!(refused.is_err(), "{refused:?}");
+        let rejected = restore_backup(&backup, &install_path, &other).await;
+        assert!(rejected.is_err(), "{rejected:?}");
         assert_eq!(fs::read(&install_path).unwrap(), b"the new binary");
 
         let restored = restore_backup(&backup, &install_path, &old).await;
@@ -69,6 +91,6 @@ mod tests {
         assert_eq!(mode & 0o777, 0o750);
         let again = restore_backup(&backup, &install_path, &old).await;
         assert_eq!(again.unwrap(), Applied::AlreadyInstalled);
-        assert_eq!(fs::read_dir(place.path()).unwrap().count(), 2);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 2);
     }
 }

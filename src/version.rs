@@ -1,24 +1,60 @@
-//! Versions as the library's users see them (the first seed's names): of this crate, of a node, of a cluster.
+//! The version of this crate, and the database versions that the cluster's nodes run.
 
+use aegis_updates_api::nodes;
 use serde::{Deserialize, Serialize};
+
+use crate::orchestrator::{Error, connect, control_socket};
 
 /// The version of this crate.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// The database version that one node runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeVersion {
+    /// The node's name in the cluster.
     pub node_id: String,
+    /// The same as `node_id`.
     pub name: String,
-    /// As the running database says; `None` when its host was not reached.
+    /// The version that the database reports. `None` if it is unknown or the host is unreachable.
     pub version: Option<String>,
-    /// SHA-256 of the running executable, 64 hexadecimal digits.
+    /// The SHA-256 digest of the running binary, as 64 hexadecimal digits. `None` if it is unknown
+    /// or the host is unreachable.
     pub binary_sha256: Option<String>,
+    /// Whether the node's daemon is reachable.
     pub reachable: bool,
 }
 
+/// The database versions of all nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterVersionInfo {
+    /// The nodes, sorted by name.
     pub nodes: Vec<NodeVersion>,
-    /// All nodes were reached and run the same version.
+    /// Whether all nodes are reachable and run the same version and binary.
     pub agree: bool,
+}
+
+/// Asks the local daemon which version each node runs.
+///
+/// # Errors
+///
+/// Returns `no_daemon` if the daemon is unreachable, or the daemon's error if it cannot read the
+/// cluster state. An unreachable node is not an error.
+pub async fn cluster_versions() -> Result<ClusterVersionInfo, Error> {
+    let response: nodes::Versions = connect(&control_socket())?.get("/version").await?;
+    let nodes: Vec<_> = response.nodes.into_iter().map(node_version).collect();
+    let agree = response.agree && nodes.iter().all(|node| node.version.is_some());
+    Ok(ClusterVersionInfo { nodes, agree })
+}
+
+/// Converts the API's entry. For an unreachable host, the API repeats its last report, which may be
+/// stale and is dropped here.
+fn node_version(node: nodes::NodeVersion) -> NodeVersion {
+    let digest = node.binary_hash.filter(|_| node.reachable);
+    NodeVersion {
+        node_id: node.node_id.to_string(),
+        name: node.name.to_string(),
+        version: node.version.filter(|_| node.reachable),
+        binary_sha256: digest.map(|digest| digest.to_string()),
+        reachable: node.reachable,
+    }
 }

@@ -1,6 +1,10 @@
-//! The library's face in the second seed's names: snapshots of the cluster's records, cached values, how far updates
-//! are. It talks to this host's daemon over its control socket; the members take a snapshot by themselves.
+//! State snapshots, the cache, update progress and scoped activation of releases.
+//!
+//! [`MaintenanceService`] and [`OtaManager`] are clients of the local daemon's control socket. A
+//! state snapshot records a digest of the cluster state that a majority of the members agree on. It
+//! is not a database backup.
 
+mod evaluator;
 mod ota;
 
 use std::error::Error as StdError;
@@ -13,120 +17,153 @@ use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue, path};
 use aegis_updates_api::client::Client;
 use aegis_updates_api::cluster::Cluster;
+use aegis_updates_api::plan::NodeStatus;
 use aegis_updates_api::plans::PlanResponse;
 use aegis_updates_api::snapshots::{
     ProposeSnapshot, Snapshot, SnapshotStatus, Snapshots, StateSnapshotResponse,
 };
-/// Of all records, as every member finds it for itself.
+/// A SHA-256 digest, such as that of the cluster state.
 pub use aegis_updates_core::base::digest::Digest as Hash32;
 use aegis_updates_core::base::ids::SnapshotId;
+pub use evaluator::{
+    ActivationCandidate, ActivationDecision, ActivationPolicy, ActivationReason, ActivationReport,
+    Decision, OtaPolicyEvaluator, Reason, Window,
+};
 use futures_util::future::BoxFuture;
 pub use ota::{
-    ActivationCandidate, ActivationPolicy, ActivationScope, Decision,
-    InFlightIncompatibilityAction, OTAConfig, OtaManager, OtaPolicyEvaluator, Reason,
-    SessionCompatibilityPlan, Window,
+    ActivationScope, InFlightIncompatibilityAction, OTAConfig, OtaManager, SessionCompatibilityPlan,
 };
 use tokio::time::{Instant, sleep};
 
 pub use crate::orchestrator::Error;
 use crate::orchestrator::{connect, control_socket};
 
-/// Between two looks. The members need a few milliseconds.
-const PAUSE: Duration = Duration::from_millis(50);
+/// How often to poll a state snapshot. The members usually finish one within milliseconds.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Ends with a snapshot. They grow.
+/// A snapshot epoch or a cache epoch. The two are independent, and both only increase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(u64);
 
-/// On whose behalf something is done; the journal says it.
+/// The name on whose behalf a state snapshot is proposed. It is recorded in the journal as the
+/// reason, and is not authenticated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthorityId(String);
 
+/// The configuration of a [`MaintenanceService`].
 #[derive(Debug, Clone)]
 pub struct MaintenanceServiceConfig {
+    /// Timeouts and limits for state snapshots.
     pub snapshot: SnapshotConfig,
-    /// For [`MaintenanceService::ota`].
+    /// The configuration of the managers that [`MaintenanceService::ota`] creates.
     pub ota: OTAConfig,
+    /// The source of uncached values.
     pub cache: CacheConfig,
 }
 
+/// The cache settings of a [`MaintenanceService`].
 #[derive(Clone, Default)]
 pub struct CacheConfig {
-    /// Where a value is got that nobody keeps any more.
+    /// The function that [`MaintenanceService::fetch_fresh`] calls.
     pub source: Option<Source>,
 }
 
-/// Gets the value of a key from whoever owns it, the database for example.
+/// Fetches the current value of a key from its owner, such as the database.
 pub type Source = Arc<dyn Fn(String) -> BoxFuture<'static, Result<Vec<u8>, Error>> + Send + Sync>;
 
+/// Client-side timeouts and limits for state snapshots. A timeout does not abort the snapshot.
 #[derive(Debug, Clone, Copy)]
 pub struct SnapshotConfig {
-    /// How long a proposal may wait until the cluster is quiet.
+    /// How long to wait for a proposed snapshot to activate the writer fence.
     pub proposal_timeout: Duration,
-    /// How long the members may take from then on.
+    /// How long to wait for the members' approvals once the writer fence is active.
     pub approval_timeout: Duration,
-    /// With so many waiting, none is added from here.
+    /// The number of pending snapshots at which this service stops proposing new ones.
     pub max_proposals: usize,
 }
 
-/// Proposes snapshots, and waits for them.
+/// Takes state snapshots, uses the cache and reports the progress of updates.
+///
+/// Every method that contacts the daemon can also fail as described in [`Error`].
 #[derive(Debug)]
 pub struct MaintenanceService {
     socket: PathBuf,
     config: MaintenanceServiceConfig,
-    /// By this service.
+    /// The snapshot that this service proposed most recently.
     proposed: Mutex<Option<SnapshotId>>,
 }
 
-/// The records as they are now.
+/// The cluster state at the time of [`MaintenanceService::get_current_state`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CurrentState {
     digest: Hash32,
 }
 
-/// A snapshot that waits, or is being taken.
+/// A state snapshot that has been proposed but not yet committed or aborted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotProposal {
+    /// The snapshot's ID, such as `s-3`.
     pub proposal_id: String,
+    /// The snapshot epoch that it will have.
     pub target_epoch: Epoch,
-    /// What the records are now, unless the proposer said what they must be.
+    /// The digest that the proposer requires, or else the digest of the current cluster state.
     pub state_digest: Hash32,
 }
 
-/// What a majority of the members found.
+/// A committed state snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CapturedSnapshot {
+    /// The snapshot epoch.
     pub epoch: Epoch,
+    /// The digest of the cluster state, which a majority of the members computed independently.
     pub state_digest: Hash32,
-    /// The journal's last hash: with it every record before is proven.
+    /// The hash of the last journal record. The journal is hash-chained, so it covers all earlier
+    /// records.
     pub journal: Hash32,
+    /// The members that approved the snapshot.
     pub members: Vec<String>,
 }
 
+/// A summary of the cluster's state snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MaintenanceStatus {
+    /// The epoch of the last committed snapshot.
     pub last_snapshot_epoch: Epoch,
+    /// The number of snapshots that are neither committed nor aborted.
     pub pending_proposals: usize,
-    /// Nobody changes a record at this moment.
+    /// Whether the writer fence currently blocks changes to the cluster state.
     pub fence_active: bool,
 }
 
+/// The progress of the cluster's active plans.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpgradeStatus {
+    /// One entry for each plan that has started and not yet ended.
     pub active_upgrades: Vec<ActiveUpgrade>,
 }
 
+/// The staging progress of one active plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActiveUpgrade {
+    /// The version being rolled. Empty if the plan has no release, as in a rollback.
     pub version: String,
-    /// Nodes that have the binary ready, or run it.
+    /// How many of the nodes that count towards `threshold` have finished staging.
     pub ready_count: usize,
+    /// The number of nodes in the plan, including skipped and failed ones.
     pub total_devices: usize,
-    /// So many must be ready before the first is touched.
+    /// The number of nodes that must finish staging before the first is updated.
+    ///
+    /// A plan waits for all of its nodes, except those that were skipped, have failed or need an
+    /// operator. Staging is complete when `ready_count` equals `threshold`.
     pub threshold: usize,
 }
 
 impl MaintenanceService {
+    /// Creates a client of the local daemon, without connecting to it.
+    ///
+    /// # Errors
+    ///
+    /// Returns `malformed_duration` if a snapshot timeout is zero.
     pub fn new(config: MaintenanceServiceConfig) -> Result<Self, Error> {
         let timeouts = [
             config.snapshot.proposal_timeout,
@@ -144,12 +181,20 @@ impl MaintenanceService {
         })
     }
 
-    /// Brings this release to one scope after the other, as configured here.
+    /// Creates a manager that rolls `version` with this service's [`OTAConfig`].
     pub fn ota(&self, version: impl Into<String>) -> OtaManager {
         OtaManager::new(version, self.config.ota)
     }
 
-    /// From then on the members look at the records, and nobody changes one until they have.
+    /// Proposes a state snapshot, and returns without waiting for it.
+    ///
+    /// The cluster activates the writer fence, and each member computes the digest of its state. If
+    /// that differs from `state_digest`, the snapshot is aborted.
+    ///
+    /// # Errors
+    ///
+    /// Returns `too_many_snapshots` if [`SnapshotConfig::max_proposals`] snapshots are pending, or
+    /// the daemon's error if `target_epoch` is not greater than all earlier snapshot epochs.
     pub async fn propose_snapshot(
         &self,
         authority: AuthorityId,
@@ -173,7 +218,15 @@ impl MaintenanceService {
         Ok(())
     }
 
-    /// Members say by themselves what they hold. Waits until a majority found the same records there.
+    /// Waits until a majority of the members have approved a state snapshot.
+    ///
+    /// This method casts no vote. Each member approves automatically by reporting its own digest,
+    /// so the snapshot commits whether or not this is called.
+    ///
+    /// # Errors
+    ///
+    /// Returns `unknown_snapshot` if the snapshot does not exist, `snapshot_aborted` if it was
+    /// aborted, and `timeout` if a timeout in [`SnapshotConfig`] expires.
     pub async fn approve_snapshot(&self, proposal_id: &str) -> Result<(), Error> {
         let id = proposal_id.parse();
         let id = id.map_err(|_| {
@@ -182,44 +235,62 @@ impl MaintenanceService {
                 format!("invalid state snapshot ID `{proposal_id}`"),
             )
         })?;
-        self.taken(Some(id)).await.map(drop)
+        self.wait_for_commit(Some(id)).await.map(drop)
     }
 
-    /// Waits until a majority found the same records.
+    /// Like [`Self::capture_snapshot`], but discards the result. The cluster commits a snapshot
+    /// automatically, so this only waits.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`Self::approve_snapshot`].
     pub async fn commit_snapshot(&self) -> Result<(), Error> {
         self.capture_snapshot().await.map(drop)
     }
 
-    /// The snapshot that this service proposed, else the newest.
+    /// Waits until the snapshot that this service last proposed is committed, and returns it. If
+    /// the service has proposed none, uses the cluster's newest snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`Self::approve_snapshot`].
     pub async fn capture_snapshot(&self) -> Result<CapturedSnapshot, Error> {
         let proposed = *self.proposed.lock().unwrap_or_else(PoisonError::into_inner);
-        self.taken(proposed).await
+        self.wait_for_commit(proposed).await
     }
 
-    /// An error where it was given up. `None`: the newest.
-    async fn taken(&self, id: Option<SnapshotId>) -> Result<CapturedSnapshot, Error> {
-        let taken = self.ended(id).await?;
-        let (Some(state_digest), Some(journal)) = (taken.digest, taken.chain) else {
-            let why = taken
+    /// Like `wait_for_end`, but fails if the snapshot was aborted.
+    async fn wait_for_commit(&self, id: Option<SnapshotId>) -> Result<CapturedSnapshot, Error> {
+        let snapshot = self.wait_for_end(id).await?;
+        let (Some(state_digest), Some(journal)) = (snapshot.digest, snapshot.chain) else {
+            let reason = snapshot
                 .detail
                 .unwrap_or_else(|| "the state snapshot was aborted".to_owned());
             return Err(Error::new(
                 "snapshot_aborted",
-                format!("{}: {why}", taken.id),
+                format!("{}: {reason}", snapshot.id),
             ));
         };
         Ok(CapturedSnapshot {
-            epoch: Epoch(taken.epoch),
+            epoch: Epoch(snapshot.epoch),
             state_digest,
             journal,
-            members: taken.members.iter().map(ToString::to_string).collect(),
+            members: snapshot.members.iter().map(ToString::to_string).collect(),
         })
     }
 
+    /// Returns the state snapshots that are neither committed nor aborted.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the daemon cannot read the cluster state.
     pub async fn pending_snapshots(&self) -> Result<Vec<SnapshotProposal>, Error> {
-        let known = self.snapshots().await?;
-        let state_digest = digest(&known)?;
-        let open = known.snapshots.iter().filter(|one| one.status.is_open());
+        let response = self.snapshots().await?;
+        let state_digest = current_digest(&response)?;
+        let open = response
+            .snapshots
+            .iter()
+            .filter(|snapshot| snapshot.status.is_open());
         let proposal = |snapshot: &Snapshot| SnapshotProposal {
             proposal_id: snapshot.id.to_string(),
             target_epoch: Epoch(snapshot.epoch),
@@ -228,21 +299,36 @@ impl MaintenanceService {
         Ok(open.map(proposal).collect())
     }
 
+    /// Returns the current cluster state, whose digest [`Self::propose_snapshot`] takes.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the daemon cannot read the cluster state.
     pub async fn get_current_state(&self) -> Result<CurrentState, Error> {
-        let digest = digest(&self.snapshots().await?)?;
+        let digest = current_digest(&self.snapshots().await?)?;
         Ok(CurrentState { digest })
     }
 
+    /// Returns a summary of the cluster's state snapshots.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the daemon cannot read the cluster state.
     pub async fn snapshot_status(&self) -> Result<MaintenanceStatus, Error> {
-        let known = self.snapshots().await?;
+        let response = self.snapshots().await?;
         Ok(MaintenanceStatus {
-            last_snapshot_epoch: Epoch(known.last_epoch),
-            pending_proposals: known.pending,
-            fence_active: known.fenced,
+            last_snapshot_epoch: Epoch(response.last_epoch),
+            pending_proposals: response.pending,
+            fence_active: response.fenced,
         })
     }
 
-    /// No member serves a value of these keys any more that is from before that epoch.
+    /// Invalidates, on every member, the values of `keys` whose cache epoch is less than
+    /// `epoch_floor`. This cannot be undone.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the daemon rejects a key or cannot commit the invalidation.
     pub async fn invalidate_cache_keys(
         &self,
         keys: Vec<String>,
@@ -259,17 +345,32 @@ impl MaintenanceService {
         Ok(())
     }
 
-    /// Whether a value that was true in that epoch may be served.
+    /// Returns whether a value of `key` from `epoch` may still be served. This does not check that
+    /// a value is stored.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the daemon rejects the key or cannot reach a quorum.
     pub async fn is_cache_valid(&self, key: &str, epoch: Epoch) -> Result<bool, Error> {
-        Ok(epoch.0 >= self.cached(key).await?.floor)
+        Ok(epoch.0 >= self.read_cache_entry(key).await?.floor)
     }
 
-    /// What this host's member keeps, if it may be served.
+    /// Returns the local daemon's value of `key`, or `None` if it has none or the value was
+    /// invalidated.
+    ///
+    /// # Errors
+    ///
+    /// Returns a boxed [`Error`] if the daemon rejects the key or cannot reach a quorum.
     pub async fn get_cached(&self, key: &str) -> Result<Option<Vec<u8>>, Box<dyn StdError>> {
-        let value = self.cached(key).await?.value;
+        let value = self.read_cache_entry(key).await?.value;
         Ok(value.map(|value| value.as_bytes().to_vec()))
     }
 
+    /// Stores a value in the local daemon. Values are not replicated to other members.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the daemon rejects the key or the value.
     pub async fn cache_set(&self, key: &str, value: Vec<u8>, epoch: Epoch) -> Result<(), Error> {
         let body = PutCacheValue {
             value: value.into(),
@@ -281,7 +382,11 @@ impl MaintenanceService {
         Ok(())
     }
 
-    /// From the source in the configuration.
+    /// Fetches the value of `key` from [`CacheConfig::source`], without caching it.
+    ///
+    /// # Errors
+    ///
+    /// Returns `no_source` if no source is configured, or the source's own error.
     pub async fn fetch_fresh(&self, key: &str) -> Result<Vec<u8>, Error> {
         let source = self.config.cache.source.as_ref().ok_or_else(|| {
             let detail = "failed to fetch the value: cache.source is not configured".to_owned();
@@ -290,22 +395,27 @@ impl MaintenanceService {
         source(key.to_owned()).await
     }
 
-    async fn cached(&self, key: &str) -> Result<CachedValue, Error> {
+    async fn read_cache_entry(&self, key: &str) -> Result<CachedValue, Error> {
         Ok(self.client()?.get_linearizable(&path(key)).await?)
     }
 
+    /// Returns the staging progress of every active plan.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the daemon cannot read the cluster state.
     pub async fn upgrade_status(&self) -> Result<UpgradeStatus, Error> {
         let client = self.client()?;
         let cluster: Cluster = client.get("/cluster").await?;
         let mut active_upgrades = Vec::new();
-        for live in cluster.live_plans {
-            let PlanResponse { plan, .. } = client.get(&format!("/plans/{live}")).await?;
-            let (ready_count, total_devices) = (plan.ready_count(), plan.nodes.len());
+        for id in cluster.live_plans {
+            let PlanResponse { plan, .. } = client.get(&format!("/plans/{id}")).await?;
+            let (ready_count, threshold) = staging_progress(plan.node_statuses.values().copied());
             active_upgrades.push(ActiveUpgrade {
                 version: plan.version.unwrap_or_default(),
                 ready_count,
-                total_devices,
-                threshold: total_devices,
+                total_devices: plan.nodes.len(),
+                threshold,
             });
         }
         Ok(UpgradeStatus { active_upgrades })
@@ -319,18 +429,18 @@ impl MaintenanceService {
         Ok(self.client()?.get("/snapshots").await?)
     }
 
-    /// `None`: the newest.
-    async fn ended(&self, id: Option<SnapshotId>) -> Result<Snapshot, Error> {
+    /// Polls a snapshot until it is committed or aborted. An `id` of `None` selects the newest.
+    async fn wait_for_end(&self, id: Option<SnapshotId>) -> Result<Snapshot, Error> {
         let SnapshotConfig {
             proposal_timeout,
             approval_timeout,
             ..
         } = self.config.snapshot;
-        let mut end = Instant::now() + proposal_timeout;
+        let mut deadline = Instant::now() + proposal_timeout;
         let mut is_fenced = false;
         loop {
-            let known = self.snapshots().await?;
-            let mut snapshots = known.snapshots.into_iter();
+            let response = self.snapshots().await?;
+            let mut snapshots = response.snapshots.into_iter();
             let found = snapshots.find(|snapshot| id.is_none_or(|id| snapshot.id == id));
             let unknown = || Error::new("unknown_snapshot", "state snapshot not found".to_owned());
             let found = found.ok_or_else(unknown)?;
@@ -338,13 +448,13 @@ impl MaintenanceService {
                 return Ok(found);
             }
             if found.status == SnapshotStatus::Fenced && !is_fenced {
-                (is_fenced, end) = (true, Instant::now() + approval_timeout);
+                (is_fenced, deadline) = (true, Instant::now() + approval_timeout);
             }
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 let detail = format!("timed out waiting for state snapshot {}", found.id);
                 return Err(Error::new("timeout", detail));
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -355,19 +465,39 @@ impl fmt::Debug for CacheConfig {
     }
 }
 
-fn digest(known: &Snapshots) -> Result<Hash32, Error> {
-    let unread = || {
+/// Returns the number of nodes that have finished staging, and the number that must. The two are
+/// equal exactly when `Plan::all_staged` lets the leader update the first node.
+fn staging_progress(statuses: impl IntoIterator<Item = NodeStatus>) -> (usize, usize) {
+    let (mut ready, mut waiting) = (0, 0);
+    for status in statuses {
+        match status {
+            NodeStatus::Pending | NodeStatus::Staging => waiting += 1,
+            NodeStatus::Skipped | NodeStatus::Failed | NodeStatus::NeedsOperator => {}
+            _ => ready += 1,
+        }
+    }
+    (ready, ready + waiting)
+}
+
+fn current_digest(response: &Snapshots) -> Result<Hash32, Error> {
+    let unreadable = || {
         Error::new(
             "internal",
             "the member failed to read the cluster state".to_owned(),
         )
     };
-    known.records.ok_or_else(unread)
+    response.records.ok_or_else(unreadable)
 }
 
 impl Epoch {
+    /// Creates an epoch from its number.
     pub const fn new(number: u64) -> Self {
         Self(number)
+    }
+
+    /// Returns the epoch's number.
+    pub const fn get(self) -> u64 {
+        self.0
     }
 }
 
@@ -378,6 +508,7 @@ impl fmt::Display for Epoch {
 }
 
 impl AuthorityId {
+    /// Creates an ID from any name.
     pub fn new(name: impl Into<String>) -> Self {
         Self(name.into())
     }
@@ -390,7 +521,21 @@ impl fmt::Display for AuthorityId {
 }
 
 impl CurrentState {
+    /// Returns the digest of the cluster state, as the daemon computed it.
     pub const fn compute_digest(&self) -> Hash32 {
         self.digest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::NodeStatus::{Failed, Pending, Skipped, Staged, Staging, Updated};
+    use super::staging_progress;
+
+    #[test]
+    fn threshold_counts_only_nodes_that_the_plan_waits_for() {
+        assert_eq!(staging_progress([Pending, Staging, Staged]), (1, 3));
+        assert_eq!(staging_progress([Skipped, Staging, Staged]), (1, 2));
+        assert_eq!(staging_progress([Skipped, Failed, Updated]), (1, 1));
     }
 }

@@ -1,63 +1,67 @@
-//! How a release becomes active, in the second seed's names: whether it may, and the cutover of one scope.
+//! Rolls a release one scope at a time.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_api::plans::{CreatePlan, Execute, PlanWriteResponse};
+use aegis_updates_api::plans::{CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse};
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
-/// What becomes of the work that clients have under way.
+/// What happens to clients' in-flight work when a node is drained.
 pub use aegis_updates_core::plans::deadlines::InFlight as InFlightIncompatibilityAction;
 use aegis_updates_core::plans::spec::Kind;
-/// The hours in which something may be rolled.
-pub use aegis_updates_core::plans::window::Window;
-pub use aegis_updates_core::policy::{
-    Candidate as ActivationCandidate, Decision, Policy as ActivationPolicy, Reason,
-};
 use serde_json::json;
 
 use super::Error;
 use crate::orchestrator::{connect, control_socket};
 
-/// Judges by the same rules as the cluster's leader.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct OtaPolicyEvaluator;
-
+/// The configuration of an [`OtaManager`].
 #[derive(Debug, Clone, Copy)]
 pub struct OTAConfig {
-    /// How long each host may take to fetch and check the release.
+    /// How long each host may take to download and verify the release. Defaults to one hour.
     pub readiness_timeout: Duration,
-    /// With so many upgrades at work, none is begun from here.
+    /// The number of active plans at which the manager stops creating new ones. Defaults to 5.
     pub max_pending: usize,
-    /// Otherwise a plan waits until somebody executes it. What must not meet the old is always begun at once.
+    /// Whether to start a plan immediately if the caller does not declare it incompatible. If
+    /// `false`, the default, the plan stays pending until it is executed.
     pub soft_fork_auto_activate: bool,
 }
 
-/// Where a release is to become active.
+/// The nodes on which to activate a release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ActivationScope {
+    /// Every node.
     Cluster,
-    /// As `aegis-updates scope list` shows it.
+    /// The nodes of a scope, as `aegis-updates scope list` shows it.
     Named(String),
+    /// The nodes with these names.
     Nodes(Vec<String>),
 }
 
-/// Brings one release to one scope after the other.
+/// Rolls one release, one scope at a time.
 #[derive(Debug, Clone)]
 pub struct OtaManager {
+    /// The release's version.
     pub version: String,
-    /// `None`: where the cluster finds its releases.
+    /// The release's URL. Defaults to the trusted repository's or, without one, to an earlier
+    /// upload or plan of this version and then to the cluster's `release_source`.
     pub binary_url: Option<String>,
+    /// The release's SHA-256 digest in hexadecimal. Defaults to its signed or published digest.
     pub sha256: Option<String>,
+    /// Timeouts and limits for the plans that this manager creates.
     pub config: OTAConfig,
-    socket: PathBuf,
+    pub(super) socket: PathBuf,
 }
 
+/// How a created plan treats client sessions. The values are read from the plan, and can differ
+/// from the requested ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionCompatibilityPlan {
+    /// The plan's ID, such as `p-17`.
     pub plan: String,
-    /// Old and new must not talk to each other: nobody is served between them.
+    /// Whether the plan is a hard fork: all of its nodes stop before any restarts, so the database
+    /// is unavailable in between.
     pub partition_required: bool,
+    /// What happens to in-flight work when a node is drained.
     pub in_flight: InFlightIncompatibilityAction,
 }
 
@@ -71,21 +75,8 @@ impl Default for OTAConfig {
     }
 }
 
-impl OtaPolicyEvaluator {
-    pub const fn new() -> Self {
-        Self
-    }
-
-    pub fn evaluate_activation(
-        &self,
-        policy: &ActivationPolicy,
-        candidate: &ActivationCandidate<'_>,
-    ) -> Decision {
-        policy.reasons(candidate).into()
-    }
-}
-
 impl OtaManager {
+    /// Creates a manager for `version`, without connecting to the daemon.
     pub fn new(version: impl Into<String>, config: OTAConfig) -> Self {
         Self {
             version: version.into(),
@@ -96,60 +87,91 @@ impl OtaManager {
         }
     }
 
-    /// `incompatible`: old and new must never run at once there.
+    /// Creates a plan that rolls the release to `scope`, and returns without waiting for it to end.
+    ///
+    /// Set `incompatible` if the old and new versions must never run at the same time. The plan is
+    /// then a hard fork and starts immediately. Otherwise, it starts only if
+    /// [`OTAConfig::soft_fork_auto_activate`] is set.
+    ///
+    /// A signed release can force a hard fork even if `incompatible` is `false`. To review that
+    /// before any downtime, leave `soft_fork_auto_activate` unset, check
+    /// [`SessionCompatibilityPlan::partition_required`], and then call
+    /// [`execute_plan`](crate::orchestrator::UpdateOrchestrator::execute_plan).
+    ///
+    /// # Errors
+    ///
+    /// Returns `unknown_scope` if the scope does not exist, `too_many_pending` if
+    /// [`OTAConfig::max_pending`] plans are active, or the daemon's error if it rejects the plan. A
+    /// plan that is created but cannot start stays pending.
     pub async fn begin_scoped_cutover(
         &self,
         scope: &ActivationScope,
         in_flight: InFlightIncompatibilityAction,
         incompatible: bool,
     ) -> Result<SessionCompatibilityPlan, Error> {
-        let (nodes, scope) = match scope {
-            ActivationScope::Cluster => (None, None),
-            ActivationScope::Nodes(names) => (Some(names.clone()), None),
-            ActivationScope::Named(name) => {
-                let known: Result<NodeName, _> = name.parse();
-                let unknown =
-                    |_| Error::new("unknown_scope", format!("scope {name} does not exist"));
-                (None, Some(known.map_err(unknown)?))
-            }
+        let request = CreatePlan {
+            strategy: Some(json!({
+                "hard_fork": incompatible,
+                "deadlines": { "in_flight": in_flight, "staging": self.staging_timeout() },
+            })),
+            ..self.plan_request(scope)?
         };
         let client = connect(&self.socket)?;
         let cluster: aegis_updates_api::cluster::Cluster = client.get("/cluster").await?;
-        let live = cluster.live_plans.len();
-        if live >= self.config.max_pending {
+        let active = cluster.live_plans.len();
+        if active >= self.config.max_pending {
             return Err(Error::new(
                 "too_many_pending",
-                format!("too many plans are active ({live}); wait for one to finish"),
+                format!("too many plans are active ({active}); wait for one to finish"),
             ));
         }
-        let staging = self.config.readiness_timeout.as_millis();
-        let staging = Millis(u64::try_from(staging).unwrap_or(u64::MAX));
-        let body = CreatePlan {
-            version: Some(self.version.clone()),
-            binary_url: self.binary_url.clone(),
-            sha256: self.sha256.clone(),
-            nodes,
-            scope,
-            strategy: Some(json!({
-                "hard_fork": incompatible,
-                "deadlines": { "in_flight": in_flight, "staging": staging },
-            })),
-            ..CreatePlan::of(Kind::Update)
+        let created: PlanWriteResponse = client.post("/plan", &request).await?;
+        let plan = match created.plan {
+            PlanRef::Whole(plan) => *plan,
+            PlanRef::Named { id } => {
+                let response: PlanResponse = client.get(&format!("/plans/{id}")).await?;
+                response.plan
+            }
         };
-        let written: PlanWriteResponse = client.post("/plan", &body).await?;
-        let plan = written.plan.id().to_string();
         if incompatible || self.config.soft_fork_auto_activate {
             let body = Execute {
-                plan_id: plan.clone(),
+                plan_id: plan.id.to_string(),
                 revision: None,
                 basis: None,
             };
             let _: PlanWriteResponse = client.post("/execute", &body).await?;
         }
         Ok(SessionCompatibilityPlan {
-            plan,
-            partition_required: incompatible,
-            in_flight,
+            plan: plan.id.to_string(),
+            partition_required: plan.strategy.hard_fork,
+            in_flight: plan.strategy.deadlines.in_flight,
         })
+    }
+
+    /// Builds the request to roll this release to `scope` with the default strategy.
+    pub(super) fn plan_request(&self, scope: &ActivationScope) -> Result<CreatePlan, Error> {
+        let (nodes, scope) = match scope {
+            ActivationScope::Cluster => (None, None),
+            ActivationScope::Nodes(names) => (Some(names.clone()), None),
+            ActivationScope::Named(name) => {
+                let parsed: Result<NodeName, _> = name.parse();
+                let unknown =
+                    |_| Error::new("unknown_scope", format!("scope {name} does not exist"));
+                (None, Some(parsed.map_err(unknown)?))
+            }
+        };
+        Ok(CreatePlan {
+            version: Some(self.version.clone()),
+            binary_url: self.binary_url.clone(),
+            sha256: self.sha256.clone(),
+            nodes,
+            scope,
+            ..CreatePlan::of(Kind::Update)
+        })
+    }
+
+    fn staging_timeout(&self) -> Millis {
+        let millis = self.config.readiness_timeout.as_millis();
+        Millis(u64::try_from(millis).unwrap_or(u64::MAX))
     }
 }

@@ -1,16 +1,21 @@
-//! The library's face: the first seed's example compiles word for word and answers as it must.
+//! Tests the library through its public API, as an outside crate uses it.
+//!
+//! The `.txt` files hold the published examples that the orchestrator and maintenance APIs are
+//! compatible with. The tests here check that the compiled copies match them.
 
+mod binary;
 mod live_cluster;
 mod maintenance;
+mod offline;
 mod public_items;
 
 use std::error::Error;
 
-const SEED: &str = include_str!("seed.txt");
+const ORCHESTRATOR_GUIDE: &str = include_str!("orchestrator_guide.txt");
 const EXAMPLE: &str = include_str!("example.txt");
-/// What rolls real nodes in `tests/library/live_cluster.rs`.
+/// The example with its string literals replaced by variables. `live_cluster` runs it.
 const WITH_OTHER_LITERALS: &str = include_str!("with_other_literals.txt");
-/// What stands for the example's string literals, in their order.
+/// The variables that replace the example's string literals, in order.
 const LITERALS: [&str; 11] = [
     "binary",
     "data_dir",
@@ -25,50 +30,54 @@ const LITERALS: [&str; 11] = [
     "second.address",
 ];
 
-/// The example between its braces, compiled as the seed prints it.
+/// Runs the orchestrator example exactly as published.
 #[allow(unused_variables)]
-async fn as_printed() -> Result<(), Box<dyn Error>> {
+async fn run_published_example() -> Result<(), Box<dyn Error>> {
     include!("example.txt");
     Ok(())
 }
 
-/// The example between braces, cut out of the seed's text.
-fn extracted() -> String {
-    let start = SEED
+/// Extracts the example from the guide and wraps it in braces.
+fn extract_example() -> String {
+    let start = ORCHESTRATOR_GUIDE
         .find("use aegis_updates::orchestrator")
-        .expect("the seed has its example");
-    let end = SEED.find("API Endpoints").expect("the example ends");
-    format!("{{\n{}\n}}\n", SEED[start..end].trim_end())
+        .expect("the guide contains the example");
+    let end = ORCHESTRATOR_GUIDE
+        .find("API Endpoints")
+        .expect("the example ends");
+    format!("{{\n{}\n}}\n", ORCHESTRATOR_GUIDE[start..end].trim_end())
 }
 
 #[test]
-fn the_example_is_the_seeds_own() {
-    assert_eq!(EXAMPLE, extracted());
+fn orchestrator_example_matches_the_guide() {
+    assert_eq!(EXAMPLE, extract_example());
 }
 
-/// What runs on a live cluster in `tests/library/live_cluster.rs`.
 #[test]
-fn the_second_documents_code_is_used_as_it_is() {
-    let bare = |text: &str| text.split_whitespace().collect::<String>();
-    let used = bare(include_str!("maintenance.rs"));
-    let document = include_str!("second.txt").replace("\nasync fn ", "\nfn ");
+fn maintenance_examples_match_the_guide() {
+    let strip_whitespace = |text: &str| text.split_whitespace().collect::<String>();
+    let compiled = strip_whitespace(include_str!("maintenance.rs"));
+    let document = include_str!("maintenance_guide.txt").replace("\nasync fn ", "\nfn ");
     let functions: Vec<&str> = document.split("\nfn ").collect();
     assert_eq!(functions.len(), 13);
     for function in functions {
-        // A formatter puts a comma after the last argument of a call that it breaks.
-        let function = bare(function).replace(",)", ")");
-        assert!(used.replace(",)", ")").contains(&function), "{function}");
+        // rustfmt adds a trailing comma when it wraps a call.
+        let function = strip_whitespace(function).replace(",)", ")");
+        assert!(
+            compiled.replace(",)", ")").contains(&function),
+            "{function}"
+        );
     }
 }
 
 #[test]
-fn what_rolls_real_nodes_differs_from_it_in_its_string_literals_only() {
-    let extracted = extracted();
+fn live_example_differs_only_in_string_literals() {
+    let extracted = extract_example();
     let parts: Vec<&str> = extracted.split('"').collect();
     assert_eq!(
         parts.len(),
         2 * LITERALS.len() + 1,
-        "each literal has two ends"
+        "each literal has two quotes"
     );
     let mut replaced = String::new();
     for (number, text) in parts.iter().step_by(2).enumerate() {
@@ -82,10 +91,10 @@ fn what_rolls_real_nodes_differs_from_it_in_its_string_literals_only() {
 }
 
 #[tokio::test]
-async fn as_printed_its_digest_is_malformed() {
-    let error = as_printed()
+async fn published_example_fails_on_its_placeholder_digest() {
+    let error = run_published_example()
         .await
-        .expect_err("`sha256hash...` is no digest");
+        .expect_err("`sha256hash...` is not a digest");
     let error = error
         .downcast::<aegis_updates::orchestrator::Error>()
         .expect("the library's own error");

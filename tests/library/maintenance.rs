@@ -1,4 +1,6 @@
-//! The second document's code on snapshots and their status: only the `use` lines are ours, and `pub`.
+//! The maintenance guide's examples, unchanged except for the imports and `pub`.
+//!
+//! A test compares them with the guide, including their comments, so do not edit them.
 
 #![allow(unused_variables)]
 

@@ -24,19 +24,26 @@ pub struct Policy {
 /// A release to evaluate: the properties from its manifest, and its current circumstances.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Candidate<'a> {
+    /// The cohort that the release is limited to, if any.
     pub cohort: Option<&'a str>,
     /// The signer's advice, compared with `now_unix_ms`.
     pub not_before_unix_ms: Option<u64>,
+    /// Whether the old and new versions must never run at the same time.
     pub hard_fork: bool,
+    /// Whether the release changes the data in a way that prevents a rollback.
     pub irreversible: bool,
+    /// The number of approvals that the release has received.
     pub approvals: usize,
     /// The estimated duration of the roll. At least this much of the window must remain.
     pub takes_ms: u64,
+    /// The time at which to evaluate the release, in milliseconds since the Unix epoch.
     pub now_unix_ms: u64,
 }
 
+/// The result of evaluating a release against a policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
+    /// Nothing prevents the roll.
     Allow,
     /// Every reason can clear without an operator.
     Defer(Vec<Reason>),

@@ -10,11 +10,13 @@ use tokio::time::{Instant, sleep};
 
 use super::adapter::{self, HealthSample, aegis};
 
+/// An error from waiting for a database to become healthy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The database is healthy, but it is not running the version that was installed.
     #[error("the database is healthy but reports version {found}; the plan expects {expected}")]
     WrongVersion { expected: String, found: String },
+    /// The deadline passed before enough consecutive probes succeeded.
     #[error("the database did not become healthy within {deadline:?}; last probe: {}", .last.detail)]
     NotHealthy {
         last: HealthSample,
@@ -23,6 +25,7 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns the failure class that is reported for this error.
     pub fn class(&self) -> Class {
         match self {
             Self::WrongVersion { .. } => Class::VersionMismatch,
@@ -92,9 +95,11 @@ fn classify(sample: &HealthSample, expected_version: Option<&str>) -> Verdict {
 /// The URL of an Aegis-style `/health` endpoint, and how to poll it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthCheck {
+    /// The endpoint, such as `http://127.0.0.1:9090/health`.
     pub url: String,
     /// The timeout of a single probe.
     pub timeout: Duration,
+    /// The delay between probes.
     pub interval: Duration,
     /// The number of consecutive healthy probes required.
     pub successes: u32,
@@ -130,6 +135,11 @@ pub async fn check_node_health(check: &HealthCheck) -> HealthSample {
 
 /// Polls the database until it is consistently healthy and, if `expected_version` is given, reports
 /// that version.
+///
+/// # Errors
+///
+/// Returns [`Error::WrongVersion`] if the database is healthy but reports another version, and
+/// [`Error::NotHealthy`] if the deadline passes.
 pub async fn wait_for_healthy(
     check: &HealthCheck,
     expected_version: Option<&str>,

@@ -1,7 +1,9 @@
 //! The released items of `binary` and `health`.
 
 use aegis_updates::binary::*;
-use aegis_updates::health::{HealthCheck, check_node_health, wait_for_healthy};
+use aegis_updates::health::{
+    HealthCheck, HealthError, HealthSample, check_node_health, wait_for_healthy,
+};
 use aegis_updates::maintenance::Hash32;
 
 use super::*;
@@ -39,3 +41,18 @@ async fn health() -> Result<(), Box<dyn StdError>> {
     let _: bool = wait_for_healthy(&check, Some("1.0.0")).await?.healthy;
     Ok(())
 }
+
+/// Names the types in the signatures above.
+type SignatureTypes = (
+    (Applied, Backup, Downloaded, Prepared, Staged),
+    (Digest, FetchConfig, Install, Millis, Origin<'static>),
+    (
+        ArchiveFault,
+        BinaryError,
+        DiskSpace,
+        FailureClass,
+        FetchError,
+    ),
+    (FileError, MalformedDigest, NotAllowed, SpaceShortage),
+    (HealthError, HealthSample),
+);
