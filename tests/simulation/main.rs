@@ -1,12 +1,18 @@
-//! Deterministic simulation of a cluster. The real `apply`, `decide`, `permit::may` and `advance`
-//! run against model members, hosts, clocks and faults (`world`), while `oracle` checks the
-//! invariants.
+//! Deterministic simulation of a cluster. The real `apply`, `decide`, `check_permit` and `advance`
+//! run against model members, hosts, clocks and faults, while an oracle checks the invariants. The
+//! model is in `aegis_updates_testbed::simulation`.
 //!
 //! A seed determines the whole run, so every failure is reproducible. `SEEDS` sets the number of
-//! seeds and `FROM` the first one. A failing seed prints the command that repeats it.
+//! seeds, `FROM` the first one, and `FAILURES` how many failures are printed. A failing seed prints
+//! the command that repeats it.
 //!
-//! `scenarios` holds scripted runs in the same world. `explorer` searches a smaller model
-//! exhaustively.
+//! The other tests in this binary:
+//!
+//! - `scenarios` holds scripted runs in the same model.
+//! - `explorer` searches a smaller model exhaustively.
+//! - `fabricated` tests the invariant checks themselves.
+//! - `operator_recovery` follows the product's suggestions after each run.
+//! - `stored_text` checks that the state machine stays compatible with older releases.
 
 mod explorer;
 mod fabricated;
@@ -159,6 +165,7 @@ fn failure_report(seed: u64) -> String {
 #[test]
 fn same_seed_produces_same_trace() {
     let mut hashes = std::collections::BTreeSet::new();
+    // Storing the trace (`true`) must not change it.
     for seed in 1..=20 {
         let (once, twice) = (run(seed, false).hash, run(seed, true).hash);
         assert_eq!(once, twice, "seed {seed}");

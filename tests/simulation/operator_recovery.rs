@@ -23,10 +23,13 @@ use crate::simulate;
 
 /// More commands than any recovery should need.
 const COMMANDS_MAX: usize = 8;
-/// Seeds that always run. In the first, a rollback must be accepted although its plan allowed two
-/// nodes to be down and the cluster has shrunk since. In the next, a release that failed on a node
-/// must not be suggested again after an operator requested the rollback. In the last, undoing a
-/// rollback must not reinstall a release without a copy of the data that it changes.
+/// Seeds that always run. They cover these cases:
+///
+/// - A rollback must be accepted although its plan allowed two nodes to be down and the cluster has
+///   shrunk since.
+/// - A release that failed on a node must not be suggested again after an operator requested the
+///   rollback.
+/// - Undoing a rollback must not reinstall a release without a copy of the data that it changes.
 const REGRESSION_SEEDS: [u64; 5] = [30_816, 40_097, 40_171, 6_000_065, 7_200_058];
 /// How long to wait for a known problem to be reported or to clear. A database that crashed twice
 /// counts as healthy again after a minute.
@@ -37,6 +40,7 @@ const REPORT_TIMEOUT_MS: u64 = 70_000;
 fn follow_suggestions(world: &mut World) -> Result<usize, String> {
     // The operator works alone, so plans must not need approvals.
     world.set_required_approvals(0);
+    // Holds two items per command: the command, and what the leader was waiting for afterwards.
     let mut typed = Vec::new();
     let mut deadline_ms = world.now + REPORT_TIMEOUT_MS;
     loop {
@@ -105,6 +109,7 @@ fn choose_command(world: &World, wait: &Wait) -> Option<String> {
     let is_lost = |node: &str| {
         let mut members = world.members.iter();
         let member = members.find(|member| member.name.as_str() == node);
+        // A host that is off until `u64::MAX` never returns.
         member.is_some_and(|member| member.off_until_ms == Some(u64::MAX))
     };
     let lost = ["is permanently lost"];
@@ -232,7 +237,8 @@ fn suggested_commands_recover_from_every_final_state() {
     let mut steps = std::collections::BTreeMap::<usize, u64>::new();
     for seed in (from..from + count).chain(REGRESSION_SEEDS) {
         let mut world = simulate(seed, false);
-        // Past the point of no return, recovery needs a fixed release, which this test lacks.
+        // Past an irreversible plan's point of no return, no rollback is possible. Recovery then
+        // needs a fixed release, which this test lacks.
         let is_past_no_return = |world: &World| {
             world
                 .oracle

@@ -1,5 +1,9 @@
-//! The explorer's Raft log and leader. An entry is committed and checked as soon as it is appended.
-//! Delay is modelled by messages in flight, pending decisions and lagging members.
+//! The explorer's Raft log and leader, its invariant checks and the fingerprint of a state. An
+//! entry is committed and checked as soon as it is appended. Delay is modelled by messages in
+//! flight, pending decisions and lagging members.
+//!
+//! The checks include I2 (at most one node is down because of the plan), I10 (the plan's final
+//! status is accurate) and I11 (the plan does not get stuck).
 
 use std::fmt::Write as _;
 use std::rc::Rc;
@@ -25,6 +29,7 @@ use aegis_updates_testbed::simulation::oracle::{Step, Times};
 use super::model::{CommittedState, HOSTS, Message, Model, PLAN, member, name};
 
 impl Model {
+    /// Returns the log position of the next entry.
     pub fn position(&self) -> Position {
         Position {
             index: self.newest.index + 1,
@@ -48,7 +53,8 @@ impl Model {
         }
     }
 
-    /// Commits an entry and checks the invariants. Returns false if it was permanently rejected.
+    /// Commits an entry and checks the invariants. Returns false if the command was rejected,
+    /// unless the only reason is that the term is not open yet.
     pub fn append(&mut self, actor: Principal, command: Command) -> bool {
         let mut state = self.newest.state.clone();
         let submission = Submission {
@@ -111,6 +117,8 @@ impl Model {
         self.append_decided(Some(Command::OpenTerm(OpenTerm { idle_ms: Some(0) })));
     }
 
+    /// Delivers a message from the host at index `from` to the leader. A request for a permit (a
+    /// short lease to drain or restart) is appended only if it passes the leader's safety checks.
     pub fn deliver(&mut self, from: usize, message: Message) {
         let actor = Principal::Member {
             member: member(from),

@@ -1,7 +1,9 @@
-//! Drives the explorer's agent state machines and models their effects (operations on a host).
+//! Drives the explorer's agents (the per-host state machines) and models their effects (operations
+//! on a host). Hosts are identified by their index in `Model::hosts`.
 //!
-//! To limit the state space, effects that are invisible from outside the host run immediately. An
-//! effect that takes the database out of service or brings it back is a separate move.
+//! To limit the state space, effects that are invisible from outside the host run immediately.
+//! Draining, swapping the binary, stopping and starting are separate moves, which the explorer
+//! interleaves with all others.
 
 use std::collections::BTreeMap;
 
@@ -61,6 +63,7 @@ impl Model {
         let Some(node) = state.nodes.get(&name(index)) else {
             return;
         };
+        // `false`: no timed drain has expired.
         let applied = AppliedState::for_node(node, state.live_plan(), false);
         self.send_input(index, Input::AppliedState(applied));
     }
@@ -243,7 +246,8 @@ impl Model {
         }
     }
 
-    /// Returns the healthy peers' reports on this host. Each has just seen it.
+    /// Returns when each healthy peer last saw this host's database. The value is not a real time.
+    /// It only has to increase with each start.
     fn peers(&self, index: usize) -> BTreeMap<String, Option<u64>> {
         let host = &self.hosts[index];
         let heard = u64::from(host.run) * 2 + u64::from(host.running.is_some());

@@ -3,7 +3,8 @@
 //!
 //! It runs the real state machines through every order of message delivery, decisions, appends and
 //! host effects, with a bounded number of faults at any point. It checks the invariants in every
-//! state. A state with no possible move must be settled.
+//! state. A state with no possible move must be settled: the plan has ended or is paused, and every
+//! healthy database is in rotation.
 //!
 //! `model` defines the state and `moves` the transitions. `cluster` drives the log and the leader,
 //! and `host` drives the agents.
@@ -83,6 +84,7 @@ fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<Explorat
     Ok(visited)
 }
 
+/// Lists the moves from the initial state to the state with the fingerprint `to`, one per line.
 fn path(parents: &HashMap<Digest, (Digest, Option<Move>)>, to: Digest) -> String {
     let mut steps = Vec::new();
     let mut at = to;
@@ -153,7 +155,8 @@ fn bad_release_never_completes_with_a_fault_anywhere() {
     );
 }
 
-/// Tests the explorer itself. With a bug seeded in the model, it must find two hosts down at once.
+/// Tests the explorer itself. With a bug seeded in the model, it must find two hosts down at once,
+/// which violates I2.
 #[test]
 fn explorer_finds_seeded_slot_bug() {
     let setup = Setup {

@@ -28,9 +28,9 @@ pub const PLAN: PlanId = PlanId(1);
 /// Parameters that are fixed for one exploration.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Setup {
-    /// The new binary is never healthy on this host.
+    /// The index of a host on which the new binary is never healthy.
     pub bad: Option<usize>,
-    /// A seeded bug: each new leader frees every slot of the disruption budget.
+    /// A seeded bug: each new leader frees every slot (a node's right to be down).
     pub new_leaders_free_slots: bool,
 }
 
@@ -51,9 +51,11 @@ pub struct ModelHost {
     pub staged: Option<Digest>,
     pub backup: Option<Digest>,
     pub running: Option<Digest>,
+    /// How often the database has started. It also serves as the process ID.
     pub run: u32,
     pub ready: bool,
     pub drained: bool,
+    /// The running effect (an operation on the host), with its ID.
     pub in_flight: Option<(u64, Effect)>,
     /// The daemon took the database out of rotation while it was serving.
     pub down_by_plan: bool,
@@ -82,9 +84,11 @@ pub struct Model {
     /// When the newest entry was appended.
     pub appended_ms: u64,
     pub term: u64,
+    /// The index of the leader's host.
     pub leader: usize,
     pub newest: Rc<CommittedState>,
     pub hosts: Vec<ModelHost>,
+    /// Messages on their way to the leader, each with the index of its sender.
     pub messages: Vec<(usize, Message)>,
     /// A decision that the leader has not appended yet.
     pub decided: Option<Command>,
@@ -106,10 +110,12 @@ pub fn new() -> Digest {
     Digest::of(b"new")
 }
 
+/// Returns the node name of the host at this index.
 pub fn name(seat: usize) -> NodeName {
     ["a", "b", "c"][seat].parse().expect("a letter is a name")
 }
 
+/// Returns the Raft member ID of the host at this index.
 pub fn member(seat: usize) -> MemberId {
     MemberId(seat as u64 + 1)
 }
@@ -159,6 +165,7 @@ impl Model {
         model
     }
 
+    /// Forms a cluster of all hosts and starts their daemons.
     fn form(&mut self) {
         self.open_term();
         let admin = Principal::Host {
@@ -210,6 +217,7 @@ impl Model {
         }
         let mut state = self.newest.state.clone();
         let members: Vec<_> = (0..HOSTS).map(member).collect();
+        // All members vote. `false`: this is not a joint configuration.
         apply_membership(&mut state, self.position(), &members, &members, false);
         self.push(state);
         for seat in 0..HOSTS {
@@ -217,6 +225,7 @@ impl Model {
         }
     }
 
+    /// Waits for every host's first report, then starts the plan and runs until it is staged.
     fn plan(&mut self) {
         let admin = Principal::Host {
             member: member(0),
@@ -241,9 +250,9 @@ impl Model {
         };
         let spec = Spec {
             release: Some(release),
+            drain_ms: None,
             // The plan covers the leader's node and one more. The third member only votes and
             // serves.
-            drain_ms: None,
             nodes: Some([name(0), name(1)].into()),
             strategy: strategy(),
             data: Default::default(),
@@ -278,7 +287,7 @@ impl Model {
 }
 
 /// Returns a strategy without fixed delays. `min_available` alone would allow two databases to be
-/// down, so only the slot limit (`max_unavailable`) keeps it to one.
+/// down, so only `max_unavailable` keeps it to one.
 fn strategy() -> Strategy {
     let none = Millis(0);
     Strategy {

@@ -2,6 +2,9 @@
 //!
 //! Normal moves occur in every run. Faults occur a bounded number of times on each path. Time
 //! passes only when no other move is possible, or as a fault.
+//!
+//! A grant is the leader's decision to disrupt a node. The node's host then needs two permits
+//! (short leases), one to drain and one to restart.
 
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::state_machine::commands::{
@@ -21,17 +24,24 @@ const STALL_TIMEOUT_MS: u64 = 100_000;
 /// two permits.
 const ENTRIES_LATE_MAX: u64 = 4;
 
+/// One transition. A `usize` is a host index unless stated otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Move {
     /// Applies and completes this host's running effect.
     Effect(usize),
+    /// Delivers the message at this index in `Model::messages`.
     Deliver(usize),
+    /// The leader makes a decision, but does not append it yet.
     Decide,
+    /// The leader appends its pending decision.
     Append,
+    /// The leader appends the decision that `Fault::DelayDecision` delayed.
     AppendHeld,
+    /// The leader transfers its leadership to the member that it chose.
     HandOver,
     /// A lagging member applies all committed entries.
     CatchUp(usize),
+    /// Time advances until another move is possible.
     Wait,
     Fault(Fault),
 }
@@ -60,6 +70,7 @@ impl FaultKind {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
+    /// Drops the message at this index in `Model::messages`.
     Lose(usize),
     /// A decision is delayed, and the leader decides again in the meantime.
     DelayDecision,
@@ -251,8 +262,8 @@ impl Model {
         }
     }
 
-    /// Advances time until another move is possible or the state is settled. Records an I11
-    /// violation on timeout.
+    /// Advances time until another move is possible or the state is settled. On timeout, records a
+    /// violation of I11 (plans do not get stuck).
     fn wait(&mut self) {
         let until_ms = self.now_ms + STALL_TIMEOUT_MS;
         while self.now_ms < until_ms {

@@ -1,5 +1,9 @@
-//! Tests that the checks for approvals (I16), repository metadata and revocations (I17) and the
-//! write fence (I19) catch fabricated violations.
+//! Tests that the checks catch fabricated violations of three invariants:
+//!
+//! - I16: an update starts only with the required approvals.
+//! - I17: repository metadata and revocations never regress.
+//! - I19: the write fence, which blocks writes during a state snapshot, holds and is lifted in
+//!   time.
 
 use std::collections::BTreeSet;
 
@@ -43,6 +47,7 @@ fn i16_catches_invalid_approvals() {
     let plan = state.plan(PlanId(1)).unwrap();
     let mut history = history_with_approvers();
     history.approvals_needed = 1;
+    // Each approval is given as (plan revision, approver). The plan is at revision 1.
     let can_start = |history: &CommandHistory, given: &[(u64, &str)]| {
         let given = given.iter().map(|(of, by)| (plan.id, *of, by.to_string()));
         let history = CommandHistory {
@@ -132,6 +137,8 @@ fn i17_catches_older_metadata_and_lost_revocation() {
 fn i19_catches_fenced_write_and_overdue_fence() {
     let mut state = world().oracle.state;
     state.head.applied = 9;
+    // Raises a fence at log entry `index`. It expires after 10 s of run time, the replicated clock
+    // for deadlines.
     let fenced = |state: &mut State, index| {
         let until_run_ms = state.run_ms() + 10_000;
         state.snapshots.insert(Snapshot {

@@ -16,6 +16,7 @@ const SERVES: HealthReport = HealthReport {
     lost_for_ms: None,
 };
 
+/// Returns the report for a database that has not been serving for `lost_for_ms`.
 const fn lost(healthy_ago_ms: u64, lost_for_ms: u64) -> HealthReport {
     HealthReport {
         healthy_ago_ms,
@@ -56,6 +57,7 @@ fn catches_wrong_decisions_during_quorum_loss() {
     assert!(check(&state, short, Some(&update)).is_err());
     assert_eq!(check(&state, [SERVES; 3], Some(&update)), Ok(()));
     let plan = state.plans.get_mut(&PlanId(1)).unwrap();
+    // A reported loss starts the notice period, after which the plan rolls back.
     plan.notice_until_run_ms = Some(1);
     assert_eq!(
         check(&state, gone, None),

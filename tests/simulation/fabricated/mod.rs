@@ -1,6 +1,18 @@
 //! Tests of the invariant checks themselves. Each test fabricates a state, a command or a journal
 //! fact that violates an invariant, and asserts that the check rejects it. A check that cannot fail
 //! would prove nothing.
+//!
+//! A grant is the leader's decision to disrupt a node. It gives the node a slot (its right to be
+//! down), and the host then requests permits (short leases) to drain and restart. This file has the
+//! shared helpers, and covers:
+//!
+//! - I1: a grant needs enough other healthy databases and a free slot.
+//! - I2: plans never have more than `max_unavailable` nodes down.
+//! - I3: no update is granted while another node is unhealthy or too few voters would remain.
+//! - I4: the leader's node gets no grant, and a drain permit is valid only in its grant's term.
+//! - I10: a plan's final status is accurate.
+//! - I11: plans end, and no healthy node stays drained.
+//! - I22: permits need a quorum, and a short outage is not a quorum loss.
 
 mod approvals_and_fences;
 mod losses;
@@ -41,6 +53,7 @@ const LEADER: Principal = Principal::Member {
 
 /// Returns a three-node cluster with an active plan whose release is staged on every node.
 fn world() -> World {
+    // Seed 1, without storing the trace.
     let mut world = World::new(1, fixed_config(3), false);
     world.form();
     let staged = world.run_until(60_000, |world| {
@@ -65,6 +78,7 @@ fn evidence(healthy: [bool; 3], age_ms: u64) -> Vec<Evidence> {
     healthy.into_iter().enumerate().map(one).collect()
 }
 
+/// Returns an update grant in the active plan for the node with this number.
 fn grant(world: &World, node: usize, evidence: Vec<Evidence>) -> Command {
     let plan = world.oracle.state.live_plan().unwrap();
     Command::Grant(Grant {
@@ -120,6 +134,7 @@ fn record(fact: Fact) -> Record {
 }
 
 /// Returns the invariant that an update grant for `node` violates in the state `before`, if any.
+/// `leader` is the ID of the member that grants it.
 fn violation_of_grant(
     before: &State,
     node: usize,
@@ -171,6 +186,7 @@ fn i1_catches_grant_with_insufficient_or_stale_evidence() {
     let world = world();
     let state = &world.oracle.state;
     let bad = |evidence| violation_of_grant(state, 2, evidence, 1);
+    // A health sample may be at most 3 s old.
     assert_eq!(bad(evidence([true, true, true], 3_000)), None);
     assert_eq!(bad(evidence([true, true, true], 3_001)), Some("I1"));
     assert_eq!(bad(evidence([false, true, true], 0)), Some("I1"));
@@ -197,6 +213,7 @@ fn i1_catches_grant_with_insufficient_or_stale_evidence() {
 fn i1_catches_unmarked_rollback_with_too_few_healthy_nodes() {
     let world = world();
     let state = &world.oracle.state;
+    // The first argument says whether the rollback is granted because the node is unhealthy.
     let broken = |marked, healthy| {
         let mut command = grant(&world, 2, evidence(healthy, 0));
         if let Command::Grant(grant) = &mut command {
@@ -234,6 +251,7 @@ fn i2_catches_two_nodes_taken_down() {
     for number in [1, 2] {
         let id = MemberId(number);
         world.member_mut(id).host.ready = false;
+        // The database was healthy, and then its daemon took it out of rotation.
         truth.record_probe(id, true);
         truth.record_readiness(id, &world.members, world.now, true);
         assert_eq!(
@@ -387,6 +405,7 @@ fn i11_catches_endless_plan_and_node_left_drained() {
     );
     world.members[2].host.drained = true;
     assert!(convergence::describe_out_of_rotation(&world.members[2], world.now).is_some());
+    // `true`: every host was available.
     assert!(
         convergence::check_rollback_deadline("rollback_deadline passed; not rolled back: n1", true)
             .is_err()
@@ -422,6 +441,7 @@ fn i22_catches_permit_without_quorum_and_false_loss() {
             times: &times,
         })
     };
+    // The grace period is 6 s. A gap of 20 s since the previous entry is a loss, and 1 s is not.
     assert_eq!(at(80_000), Ok(()));
     assert!(at(99_000).is_err());
     let mut fast = state.clone();

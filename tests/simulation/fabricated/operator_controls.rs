@@ -1,5 +1,8 @@
 //! Tests that the checks catch violations of operator controls: holds, maintenance windows, canary
-//! nodes, overrides, previews, cache invalidations and authorization.
+//! nodes, overrides, previews, cache invalidations (I20) and authorization (I23).
+//!
+//! Most tests fabricate a grant (the leader's decision to disrupt a node) that a control should
+//! have blocked. A gate is one of the safety checks that a grant must pass.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::base::digest::Digest;
@@ -58,6 +61,7 @@ fn catches_grant_during_hold_and_lost_hold() {
 fn catches_grant_outside_or_late_in_window() {
     let (mut state, grant, mut history) = granted();
     plan(&mut state).strategy.window = "daily 00:01-00:02".parse().ok();
+    // Returns whether the grant passes at each of these times, in seconds since midnight.
     let mut at = |history: &CommandHistory, seconds: [u64; 4]| {
         seconds.map(|second| {
             state.head.clock.wall_ms = second * 1_000;

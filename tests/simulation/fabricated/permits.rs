@@ -1,5 +1,10 @@
-//! Tests that the checks catch invalid permits, grants for removed members, and rollbacks that are
-//! wrong or wrongly rejected.
+//! Tests that the checks catch invalid permits, grants for removed members, rollbacks to the wrong
+//! binary (I10), and downgrades or wrongly rejected rollbacks (I21).
+//!
+//! A grant is the leader's decision to disrupt a node. A permit is a short lease that the host then
+//! needs to drain or restart. It names a generation (the node's instruction counter) and an
+//! attempt. The restart permit is the commit point, after which the update can no longer be
+//! reverted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -43,6 +43,7 @@ fn rollback_all_restores_failed_and_updated_nodes() {
             .iter()
             .map(|member| member.host.runs)
             .collect::<Vec<_>>();
+        // Each count includes the database's initial start.
         assert_eq!(
             (runs[0], runs[1]),
             (1, 3),

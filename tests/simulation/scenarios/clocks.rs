@@ -1,5 +1,6 @@
-//! I22: wall clocks that jump by hours or years affect no deadline of a plan, and the leader's
-//! clock alone cannot move the replicated wall time.
+//! Tests wall clocks that jump by hours or years (invariant I22). A jump affects no deadline of a
+//! plan. The replicated wall time follows a majority of the voters, so the leader's clock alone
+//! cannot move it.
 
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
@@ -20,6 +21,7 @@ fn jump_of_all_clocks_does_not_affect_plan() {
             member.set_clock(now, by_ms);
         }
         assert_plan_ends(&mut world, &Status::Completed);
+        // Two starts per database: the initial one and the update.
         assert_eq!(
             start_counts(&world),
             [2, 2, 2],

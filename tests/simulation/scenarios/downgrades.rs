@@ -1,4 +1,4 @@
-//! I21: a plan that would downgrade a node without `allow_downgrade` is rejected, both when it is
+//! A plan that would downgrade a node without `allow_downgrade` is rejected, both when it is
 //! created and when it is executed.
 
 use aegis_updates_core::base::digest::Digest;

@@ -1,5 +1,6 @@
 //! A host that cannot report for a long time drops its progress reports and keeps only its result.
-//! The cluster must accept that result even though it is the first report of the generation.
+//! The cluster must accept that result even though it has seen no other report for that generation
+//! (one numbered instruction to the host).
 
 use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
 use aegis_updates_core::plans::progress::Status;
@@ -29,6 +30,7 @@ fn result_without_progress_reports_is_accepted() {
     let seen = Observation {
         node: name.clone(),
         generation: node.generation,
+        // The gap in the sequence stands for the dropped reports.
         sequence: node.sequence + 70,
         database,
         report,

@@ -1,5 +1,9 @@
 //! If a node's rollback fails, the node becomes `NeedsOperator`, the plan ends `Failed`, and no
 //! other node is touched.
+//!
+//! A grant is the leader's decision to disrupt a node, and gives the node a slot (its right to be
+//! down). The node's commit point is its restart permit. After that, undoing its update takes a
+//! rollback.
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::NodeName;
@@ -52,6 +56,7 @@ fn two_nodes_past_commit_point() -> (State, NodeName, NodeName) {
     };
     let mut state = world.oracle.state.clone();
     fail_node(&mut state, &names[0]);
+    // The rollback is granted because the node is unhealthy (`true`), and no sample is healthy.
     assert_eq!(
         grant_rollback(&mut state, &names[0], true, |_| false),
         Ok(())

@@ -1,4 +1,5 @@
 //! The new binary is installed, but the old process ignored the stop signal and is still running.
+//! The node frees its slot (its right to be down), but still needs a rollback.
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};

@@ -1,4 +1,5 @@
-//! I10: a node that was updated later reports a different binary.
+//! An updated node reports that its host rolled it back while cut off from the cluster. The plan
+//! must stop counting the node as updated, so that its final status is accurate (invariant I10).
 
 use aegis_updates_core::fleet::observation::{Database, Notice, Observation, Report};
 use aegis_updates_core::plans::plan::Status;

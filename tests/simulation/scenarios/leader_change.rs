@@ -1,4 +1,5 @@
-//! I22: a leader change during any step of an update causes no rollback, failure or repeated step.
+//! A leader change during any step of an update causes no rollback, failure or repeated step
+//! (invariant I22).
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::plans::plan::Status;
@@ -21,6 +22,7 @@ fn leader_change_in_any_step_does_not_affect_plan() {
                 diagnostics(&world)
             );
             assert_plan_ends(&mut world, &Status::Completed);
+            // Two starts per database: the initial one and the update.
             assert_eq!(
                 start_counts(&world),
                 [2, 2, 2],

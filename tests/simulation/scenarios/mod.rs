@@ -1,5 +1,5 @@
-//! Scripted simulation scenarios, each with fixed faults and a known outcome. Only the latencies
-//! depend on the seed.
+//! Scripted simulation scenarios, each with fixed faults and a known outcome. The seed affects only
+//! details such as latencies and election results.
 //!
 //! A scenario runs a simulated cluster (a `World`) until it reaches the situation of interest. It
 //! then either injects a fault and lets the simulation continue, or clones the cluster state and
@@ -50,6 +50,7 @@ const PLAN_TIMEOUT_MS: u64 = 400_000;
 /// Creates a simulated cluster and forms it. Its simulated operator starts the first plan when it
 /// runs.
 fn form_cluster(seed: u64, setting: WorldConfig) -> World {
+    // `true` stores the trace, for `diagnostics`.
     let mut world = World::new(seed, setting, true);
     world.form();
     world
@@ -125,6 +126,7 @@ fn apply_after_gap(
     command: Command,
 ) -> Result<(), Refusal> {
     let position = Position {
+        // Beyond any index that a scenario's log reaches.
         index: 100_000,
         term: state.head.term.number,
         leader: state.head.term.leader.expect("there is a leader"),
@@ -141,8 +143,9 @@ fn apply_after_gap(
     apply(state, position, &submission).result.map(|_| ())
 }
 
-/// Applies a rollback grant for `node`. `marked` means that it is granted because the node is
-/// unhealthy. `healthy` supplies the health sample of each node.
+/// Applies a rollback grant (the leader's decision to roll a node back) for `node`. `for_unhealthy`
+/// means that it is granted because the node is unhealthy. `healthy` supplies the health sample of
+/// each node.
 fn grant_rollback(
     state: &mut State,
     node: &NodeName,

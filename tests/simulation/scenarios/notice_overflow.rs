@@ -1,5 +1,5 @@
-//! A `rollback_notice` (the delay between a quorum loss and the rollback) that is too long to add
-//! to the current time.
+//! Tests a `rollback_notice` (the delay between a quorum loss and the rollback) that is too long to
+//! add to the current run time (`run_ms`, the replicated clock for deadlines).
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::plans::plan::Status;

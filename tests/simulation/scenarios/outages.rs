@@ -1,5 +1,9 @@
-//! I22: outages in which the Raft voters or the databases have no quorum. An outage within the
-//! grace period must not affect the plan, and a longer one rolls it back.
+//! Tests outages in which the Raft voters or the databases have no quorum (invariant I22). An
+//! outage within the grace period, 6 s here, must not affect the plan. A longer one starts a notice
+//! period (`notice_until_run_ms`), after which the plan rolls back.
+//!
+//! Deadlines use run time (`run_ms`), a replicated clock that barely advances without a quorum.
+//! Soaking is the step in which an updated node is observed before it counts as done.
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::RUN_STEP_MAX;
@@ -31,6 +35,7 @@ fn outage_within_grace_causes_no_rollback() {
     for step in [Step::Draining, Step::Restarting, Step::Soaking] {
         let mut world = outage(step, 4_000);
         assert_plan_ends(&mut world, &Status::Completed);
+        // Two starts per database: the initial one and the update.
         assert_eq!(
             start_counts(&world),
             [2, 2, 2],
@@ -75,6 +80,7 @@ fn two_outages(is_ready: impl Fn(&Term) -> bool) {
         let leader = world.log.leader.expect("there is a leader");
         let until_ms = world.now + grace_ms * 6 / 10;
         for member in (1..=3).map(MemberId) {
+            // The old leader stays frozen longer, so that another member is elected.
             let longer_ms = if member == leader { 2_500 } else { 0 };
             world.freeze_daemon(member, until_ms + longer_ms);
         }
@@ -121,6 +127,8 @@ fn any_entry_reveals_an_outage_beyond_grace() {
     let live = world.oracle.state.clone();
     let grace_ms = world.config.grace_ms;
     let leader = live.head.term.leader.expect("there is a leader");
+    // Returns whether an entry after this gap starts the notice period. `opened` says whether the
+    // leader has already committed its `OpenTerm`.
     let noticed = |elapsed_ms: u64, opened: bool| {
         let mut state = live.clone();
         state.head.term.opened = opened;

@@ -9,8 +9,9 @@ fn roll_completes_with_one_restart_per_node() {
     for seed in 0..5 {
         let mut world = three_nodes(seed);
         assert_plan_ends(&mut world, &Status::Completed);
+        // Two starts per database: the initial one and the update.
         assert_eq!(start_counts(&world), [2, 2, 2], "{}", diagnostics(&world));
-        // Member 1 was the leader when the plan started.
+        // Member 1 (index 0) was the leader when the plan started, so it must restart last.
         let changed = |number: usize| {
             world
                 .truth

@@ -1,5 +1,5 @@
-//! An unhealthy node is rolled back without waiting for a free slot. If it recovers first, it needs
-//! an ordinary slot that counts against `max_unavailable`.
+//! An unhealthy node is rolled back without waiting for a free slot (a node's right to be down). If
+//! it recovers first, it needs an ordinary slot that counts against `max_unavailable`.
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::NodeName;
@@ -21,6 +21,8 @@ use super::{
 #[test]
 fn recovered_node_waits_for_an_ordinary_slot() {
     let mut world = form_cluster(1, fixed_config(5));
+    // Finds a node that is soaking (under observation after its update), and a follower that is
+    // already updated.
     let found = |state: &State| {
         let plan = state.live_plan()?;
         let soaks = Status::Updating {
@@ -82,8 +84,8 @@ fn recovered_node_waits_for_an_ordinary_slot() {
     assert_eq!(try_rollback(&mut state, &unhealthy, false), Ok(()));
 }
 
-/// Applies a rollback grant for `node`. Its samples show all nodes as healthy, except `node` if the
-/// grant is `marked`.
+/// Applies a rollback grant for `node`. If `for_unhealthy` is set, it is granted because `node` is
+/// unhealthy, and the health samples say so. All other samples are healthy.
 fn try_rollback(state: &mut State, node: &NodeName, marked: bool) -> Result<(), Refusal> {
     grant_rollback(state, node, marked, |name| !marked || name != node)
 }

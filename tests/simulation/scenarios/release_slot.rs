@@ -1,5 +1,8 @@
-//! `node release-slot`, with which an operator frees the slot (the right to be down) of a node
-//! whose host is unreachable.
+//! Tests `node release-slot`, with which an operator frees the slot (the right to be down) of a
+//! node whose host is unreachable.
+//!
+//! A node gets its slot with a grant, the leader's decision to disrupt it. Its host then needs a
+//! permit (a short lease) to drain, and another to restart.
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
@@ -132,7 +135,7 @@ fn release_slot(state: &mut State, node: &NodeName) {
     assert!(state.nodes[node].slot.is_none());
 }
 
-/// Marks a node other than `besides` as updated and then fails it as unhealthy. Its host still
+/// Marks a node other than `except` as updated and then fails it as unhealthy. Its host still
 /// reports the old binary, so it counts as rolled back at once.
 fn fail_another_node(state: &mut State, plan: PlanId, besides: &NodeName) {
     let name = {

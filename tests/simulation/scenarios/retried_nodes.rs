@@ -1,5 +1,8 @@
-//! A rollback starts while a node that an operator retried is still waiting for its second attempt,
-//! or after that attempt.
+//! Tests rollbacks that start while a node that an operator retried is still waiting for its second
+//! attempt, or after that attempt.
+//!
+//! A slot is a node's right to be down. The preflight is the host's first report in a plan, which
+//! names the binary to roll back to. The soak is the observation period after an update.
 
 use std::collections::BTreeSet;
 
@@ -78,8 +81,8 @@ fn retried_node_left_on_new_binary_is_reported() {
     );
 }
 
-/// Applies `report` from the node's host for its newest generation, with the plan's binary running
-/// and healthy.
+/// Applies `report` from the node's host for its newest generation (instruction number), with the
+/// plan's binary running and healthy.
 fn apply_report(state: &mut State, name: &NodeName, report: Report) -> Result<(), Refusal> {
     let node = &state.nodes[name];
     let target = state.live_plan().and_then(|plan| plan.target_of(name));
@@ -167,6 +170,7 @@ fn retry_keeps_the_original_rollback_target() {
         }],
         others: None,
     });
+    // Allows the grant even if the node is the leader's.
     state.head.term.handoff_failed = true;
     assert_eq!(apply_as_leader(&mut state, grant), Ok(()));
     let goal = state.nodes[node].intent.clone().map(|intent| intent.goal);

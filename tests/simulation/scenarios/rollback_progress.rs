@@ -1,5 +1,8 @@
 //! Situations in which a rollback could get stuck with nodes holding their slots (their right to be
 //! down).
+//!
+//! A node gets its slot with a grant, the leader's decision to disrupt it. Its host then needs a
+//! permit (a short lease) for each disruptive step.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::base::ids::{MemberId, NodeName};
@@ -59,10 +62,10 @@ fn make_unhealthy(world: &mut World, id: MemberId, until_ms: u64) {
     process.expect("its database runs").unhealthy_until_ms = until_ms;
 }
 
-/// One node is soaking, and another gets a rollback grant for being unhealthy but recovers before
-/// its permit. Both are now healthy slot holders, and each one's permit is rejected because the
-/// other counts as down. If the leader renewed their grants whenever they became stale, neither
-/// would ever return its slot.
+/// One node is soaking (under observation after its update). Another gets a rollback grant for
+/// being unhealthy, but recovers before its permit. Both are now healthy slot holders, and each
+/// one's permit is rejected because the other counts as down. If the leader renewed their grants
+/// whenever they became stale, neither would ever return its slot.
 #[test]
 fn two_healthy_nodes_with_slots_do_not_wait_for_each_other() {
     let mut world = three_nodes(1);
@@ -105,6 +108,7 @@ fn two_healthy_nodes_with_slots_do_not_wait_for_each_other() {
     );
     // Let only the host's health samples reach the leader, until its grant is stale.
     world.links.cut(unhealthy, leader);
+    // An end time of 0 makes the database healthy again.
     make_unhealthy(&mut world, unhealthy, 0);
     let stale_ms = world.now + GRANT_AGE_MAX.0 + 2_000;
     while world.now < stale_ms {

@@ -1,6 +1,9 @@
 //! Golden test of the CLI's output in ten simulated situations. The expected output is in
 //! `screens.txt`, which is meant to be reviewed by reading it. Run with `UPDATE=1` to regenerate
 //! it.
+//!
+//! Further tests check that `watch` stays short, that the output has no internal terms, and that
+//! `rollback` finds a rollback that is already running.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,6 +59,7 @@ fn summary(world: &World, has_leader: bool) -> Summary {
         waits: explain(state, &view),
         has_leader,
         peer_error: None,
+        // The operator looks two hours later.
         wall_ms: state.head.clock.wall_ms + 7_200_000,
     };
     let reading = StateRead {
@@ -68,6 +72,7 @@ fn summary(world: &World, has_leader: bool) -> Summary {
 /// Renders the output of `status` and of each other command that applies in this situation.
 fn render_all(world: &World, has_leader: bool) -> String {
     let summary = summary(world, has_leader);
+    // `false`: without colour.
     let mut lines = screen(&summary, false);
     lines.push("-- explain".to_owned());
     lines.extend(reasons(&summary));
@@ -149,7 +154,7 @@ fn run_for(world: &mut World, ms: u64) {
     assert!(!world.oracle.has_violation());
 }
 
-/// Returns a setting with one release, which never becomes healthy on the third node.
+/// Returns a configuration with one release, which never becomes healthy on the third node.
 fn with_a_bad_node(on_node_failure: OnNodeFailure) -> WorldConfig {
     let mut setting = fixed_config(3);
     let bad = BTreeMap::from([(2, Behaviour::NeverHealthy)]);
@@ -159,7 +164,7 @@ fn with_a_bad_node(on_node_failure: OnNodeFailure) -> WorldConfig {
     setting
 }
 
-/// Returns a setting with one release and a short fault phase. After that phase the simulated
+/// Returns a configuration with one release and a short fault phase. After that phase the simulated
 /// operator does nothing, so whatever a test takes down stays down.
 fn one_release() -> WorldConfig {
     let mut setting = fixed_config(3);
@@ -214,6 +219,7 @@ fn rolling_back() -> World {
     world
 }
 
+/// Returns a cluster with mixed versions, because only the failed node was rolled back.
 fn mixed() -> World {
     let mut world = form_cluster(3, with_a_bad_node(OnNodeFailure::RollbackNode));
     let ended = |world: &World| first_plan_status(world).is_some_and(Status::is_final);
@@ -238,6 +244,7 @@ fn paused_by_unreachable_host() -> World {
     world
 }
 
+/// Returns a cluster in which the binary of n2 was changed outside a plan.
 fn drifted() -> World {
     let mut world = completed();
     let leader = world.log.leader.expect("there is a leader");
@@ -249,6 +256,7 @@ fn drifted() -> World {
     world
 }
 
+/// Returns a cluster whose leader has not received any health sample yet.
 fn just_restarted() -> World {
     let mut world = completed();
     let leader = world.log.leader.expect("there is a leader");
@@ -318,6 +326,7 @@ fn cli_output_matches_golden_file() {
 #[test]
 fn watch_prints_each_step_once() {
     let text = render_watch_lines(&rolled_back());
+    // Skip the timestamp at the start of each line.
     let lines = text.lines().filter_map(|line| line.get(21..));
     let steps: Vec<&str> = lines.filter(|line| !line.trim().is_empty()).collect();
     for (number, step) in steps.iter().enumerate() {

@@ -1,5 +1,8 @@
 //! Nodes that a plan has skipped or failed must get no further permits, and must not obstruct a
 //! rollback.
+//!
+//! A grant is the leader's decision to disrupt a node. The node's host then needs a permit (a short
+//! lease) to drain, and another to restart.
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::NodeName;
@@ -85,9 +88,9 @@ fn failed_node_gets_no_permit() {
     assert_permit_rejected(&state, &node, permit);
 }
 
-/// A node can be skipped before its preflight, retried while another node is being updated, and
-/// then failed because its host is unreachable. It has no rollback target, so trying to roll it
-/// back would raise an `internal` alarm.
+/// A node can be skipped before its host reports a rollback target, retried while another node is
+/// being updated, and then failed because its host is unreachable. Trying to roll it back without a
+/// target would raise an `internal` alarm.
 #[test]
 fn node_without_rollback_target_counts_as_rolled_back() {
     let mut world = form_cluster(1, fixed_config(3));

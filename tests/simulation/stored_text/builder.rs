@@ -1,4 +1,5 @@
-//! Builds a Raft log one command at a time.
+//! Builds a Raft log one command at a time, for the scripts in `scripts`. Nodes and members are
+//! identified by number: node `n2` belongs to member 2.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::base::digest::Digest;
@@ -65,16 +66,19 @@ impl Log {
         self.entries.push(entry);
     }
 
+    /// Appends a command from the administrator `anna`.
     pub fn operator(&mut self, command: impl Into<Command>) {
         let (id, role) = ("anna".to_owned(), Role::Admin);
         self.append(Principal::Token { id, role }, 0, command.into());
     }
 
+    /// Appends a command from the member with this number.
     pub fn member(&mut self, number: u64, command: impl Into<Command>) {
         let member = MemberId(number);
         self.append(Principal::Member { member }, 0, command.into());
     }
 
+    /// Advances run time (the replicated clock for deadlines) by at least `time`, using ticks.
     pub fn wait(&mut self, time: Millis) {
         for _ in 0..time.0.div_ceil(RUN_STEP_MAX.0) {
             let member = MemberId(1);
@@ -99,6 +103,7 @@ impl Log {
         }));
     }
 
+    /// Creates a plan and executes it.
     pub fn start(&mut self, release: Option<Release>, strategy: Strategy) {
         self.create(release, strategy);
         self.operator(ExecutePlan {
@@ -108,6 +113,7 @@ impl Log {
         });
     }
 
+    /// Starts a plan, and has n1 to n3 report their rollback targets and a staged release.
     pub fn stage(&mut self, release: Option<Release>, strategy: Strategy) {
         self.start(release, strategy);
         for number in 1..=3 {
@@ -121,6 +127,7 @@ impl Log {
         }
     }
 
+    /// Appends a grant (the leader's decision to disrupt a node), with every node healthy.
     pub fn grant(&mut self, number: u64, purpose: Purpose) {
         let healthy = |node: &NodeName| Evidence {
             node: node.clone(),
@@ -139,6 +146,7 @@ impl Log {
         self.member(1, grant);
     }
 
+    /// Accepts a node's permit (a short lease to drain, restart or start).
     pub fn permit(&mut self, number: u64, kind: PermitKind) {
         let node = name(number);
         let permit = Permit {
@@ -172,12 +180,13 @@ impl Log {
         self.member(number, observation);
     }
 
+    /// Reports the result of a node's current instruction, with its database unchanged.
     pub fn respond(&mut self, number: u64, answer: IntentResult) {
         let (database, acted) = (self.database(number), true);
         self.report(number, database, Report::Answered { answer, acted });
     }
 
-    /// Responds with a database that now runs this binary and reports the new version.
+    /// Like `respond`, but the database now runs `binary` and reports the new version.
     pub fn run(&mut self, number: u64, binary: Digest, answer: IntentResult) {
         let database = Database {
             digest: Some(binary),

@@ -1,8 +1,8 @@
 //! Checks that `apply` computes the same state and journal at cluster version 1 as older releases.
 //!
 //! The fixture holds Raft entries and the hashes that resulted from them. If the test fails, this
-//! build would diverge from an older daemon in the same cluster. Fix the code, not the fixture.
-//! See `machine::stored_text`.
+//! build would diverge from an older daemon in the same cluster. Fix the code, not the fixture. See
+//! `aegis_updates_core::state_machine::stored_text`.
 
 mod builder;
 mod record;
@@ -32,6 +32,7 @@ struct Recording {
     entries: Vec<Entry>,
 }
 
+/// One Raft entry, and the hashes to expect after it if it is a checkpoint.
 #[derive(Clone, Serialize, Deserialize)]
 struct Entry {
     term: u64,

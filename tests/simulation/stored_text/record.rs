@@ -9,9 +9,11 @@ use flate2::write::GzEncoder;
 
 use super::{Checkpoint, Entry, Payload, Recording, fixture_path, scripts};
 
+/// Only seeds below this are searched for missing phrases.
 const SEEDS_MAX: u64 = 400;
 
-/// A distinctive part of each message that the fixture must cover.
+/// A distinctive part of each message that the fixture must cover. These are the frozen wordings of
+/// cluster version 1, so they must not be reworded.
 const PHRASES: &[&str] = &[
     "an alarm: ",
     "has no rollback target",
@@ -90,6 +92,7 @@ fn record_fixture() {
         if missing.is_empty() {
             break;
         }
+        // `false`: the trace is not stored.
         let entries = committed(&crate::simulate(seed, false));
         recordings.extend(record(format!("seed {seed}"), entries, &mut missing));
     }

@@ -1,4 +1,8 @@
 //! Scripted logs for the messages that random seeds rarely or never produce.
+//!
+//! Each script drives the state machine until it stores the messages that the script is named for.
+//! `record` checks that they appear, so the scripts have no assertions. Numbers identify nodes: 2
+//! is `n2`, and `n1` leads.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
@@ -27,6 +31,8 @@ const ROLLED_BACK: IntentResult = IntentResult::RolledBack {
     rejoin: Rejoin::Peers,
 };
 
+/// Runs every script on a new cluster with the listed number of hosts. Returns each script's name
+/// and log.
 pub fn all() -> Vec<(&'static str, Vec<Entry>)> {
     macro_rules! scripts {
         ($($script:ident on $hosts:literal,)*) => {
@@ -172,6 +178,8 @@ fn quarantines(log: &mut Log) {
     log.operator(TrustRepository { repository });
 }
 
+/// Advances the identity epoch (the period with fixed members and administrators) during a hard
+/// fork.
 fn epoch_fence(log: &mut Log) {
     log.start(Some(release()), hard_fork());
     log.advance_epoch();

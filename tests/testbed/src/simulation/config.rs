@@ -1,6 +1,6 @@
-//! The configuration that a seed generates before the run: cluster size, disruption budget,
-//! strategy, releases and fault rate. Deadlines are short, so that a plan takes about a minute of
-//! virtual time.
+//! The configuration of a simulated run: cluster size, strategy, releases and fault rate. It is
+//! either generated from a seed or fixed, for scripted scenarios. Deadlines are short, so that a
+//! plan takes about a minute of virtual time.
 
 use std::collections::BTreeMap;
 
@@ -24,15 +24,19 @@ pub struct WorldConfig {
     pub strategy: Strategy,
     /// The cluster's `quorum_loss_grace_ms` setting.
     pub grace_ms: u64,
+    /// The Raft election timeout.
     pub election_ms: u64,
     /// The binary that every host runs at the start.
     pub initial_binary: Digest,
     /// The releases of the first and the second plan.
     pub releases: Vec<Asked>,
+    /// How each binary behaves when it runs.
     pub catalog: Catalog,
+    /// The hosts are spread over two zones.
     pub zones: bool,
     /// Fault frequency, as a percentage of the normal rate.
     pub fault_rate: u64,
+    /// When random faults and operator commands stop.
     pub faults_end_ms: u64,
     /// The operator also issues optional commands, such as pause, cancel and rollback.
     pub operator_intervenes: bool,
@@ -41,7 +45,8 @@ pub struct WorldConfig {
     /// The cluster is at version 2, which enables data checks in plans.
     pub checks_data: bool,
     pub colleagues: Vec<Colleague>,
-    /// A lasting failure of one host's post-soak checks: host index, verdict and end time.
+    /// A lasting failure of the checks that one host runs at the end of an update: host index,
+    /// verdict and end time.
     pub failing_check: Option<(usize, CheckOutcome, u64)>,
 }
 
@@ -71,6 +76,8 @@ impl WorldConfig {
             release(random, &mut catalog, "1.1.0", hosts),
             release(random, &mut catalog, "1.2.0", hosts),
         ];
+        // A release sometimes changes the data format. From then on, releases need a data-directory
+        // copy.
         let mut data_format = 0;
         for asked in &mut asked {
             data_format += u8::from(random.percent(12));
@@ -102,6 +109,7 @@ impl WorldConfig {
             failing_check: None,
         };
         setting.strategy.snapshot = random.percent(8);
+        // Sometimes a format change is declared irreversible instead of being covered by a copy.
         if !hard_fork && random.percent(25) {
             for asked in &mut setting.releases {
                 asked.irreversible = std::mem::take(&mut asked.back_up_data);
@@ -187,7 +195,8 @@ pub fn fixed_config(hosts: usize) -> WorldConfig {
     }
 }
 
-/// Adds a release to the catalog and returns its digest.
+/// Adds a release to the catalog and returns its digest. `overrides` holds exceptions to the
+/// default behaviour, by host index.
 pub fn add_release(
     catalog: &mut Catalog,
     version: &str,

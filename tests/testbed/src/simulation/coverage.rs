@@ -1,5 +1,8 @@
 //! Coverage counters for faults, status transitions (edges) and plan outcomes. Long runs must meet
 //! minimums, because a simulation that reaches no hard cases proves nothing.
+//!
+//! A scope is a group of nodes with a status of its own. A situation is a named event from
+//! `REQUIRED_SITUATIONS`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,9 +18,9 @@ const FAULTS_MIN: u64 = 200;
 const FAULTS_MIN_SEEDS: u64 = 2_000;
 /// Number of seeds in which each required situation must occur.
 const SITUATION_SEEDS_MIN: u64 = 10;
-/// How many edges of `standing::PRODUCT` (what a scope runs × its operation in progress) may stay
-/// uncovered. Some need a database to exit in the few seconds while a plan is pending. The state
-/// machine's unit tests cover them all.
+/// How many edges of `scope_status::PRODUCT` (what a scope runs × its operation in progress) may
+/// stay uncovered. Some need a database to exit in the few seconds while a plan is pending. The
+/// state machine's unit tests cover them all.
 const SCOPE_EDGES_MISSED_MAX: usize = 6;
 /// Minimum shares of executed plans that end as `Completed` and as `RolledBack`.
 const COMPLETED_PERCENT_MIN: u64 = 40;
@@ -32,6 +35,7 @@ pub struct Coverage {
     pub virtual_ms: u64,
     pub faults: BTreeMap<&'static str, u64>,
     pub leader_changes: u64,
+    /// Completed leadership transfers.
     pub handoffs: u64,
     pub handoffs_failed: u64,
     pub proposals_lost: u64,
@@ -52,10 +56,13 @@ pub struct Coverage {
     pub scope_edges: BTreeMap<(String, String), u64>,
     pub commands: BTreeMap<String, u64>,
     pub refusals: BTreeMap<String, u64>,
+    /// The results that hosts reported, by kind.
     pub answers: BTreeMap<String, u64>,
+    /// Submitted user commands, by their label in the trace.
     pub operator: BTreeMap<&'static str, u64>,
     /// Number of plans in each status at the end of the run.
     pub final_statuses: BTreeMap<String, u64>,
+    /// How often the operator tried to create a plan for the next release.
     pub releases: u64,
     /// Number of seeds that reached each situation.
     pub situation_seeds: BTreeMap<&'static str, u64>,
@@ -219,8 +226,8 @@ impl Coverage {
 }
 
 /// Edges that random seeds do not reach. The first needs more pending reports than a host retains,
-/// and has its own scenario. The second needs a release that is rolled without an operator's
-/// command, which the state machine's unit tests cover.
+/// and has its own scenario. The second needs an update that starts without an operator's command,
+/// which the state machine's unit tests cover.
 const EXEMPT_EDGES: [(&str, &str); 2] = [("Pending", "Updated"), ("Idle", "CuttingOver")];
 
 /// Lists the edges of a transition table that no seed covered. Different events between the same

@@ -17,16 +17,22 @@ pub enum Fault {
     DatabaseCrash,
     DatabaseUnhealthy,
     HostReboot,
+    /// A host loses power for a long time or permanently.
     HostGone,
     Partition,
     OneWayCut,
+    /// A follower stops applying committed entries.
     MemberLags,
     SlowCommits,
     SlowDisk,
+    /// The server that hosts the releases is unreachable.
     OriginDown,
     LeaderReplaced,
+    /// The daemons of enough voters to break the quorum are frozen.
     QuorumFrozen,
+    /// The daemons of enough voters to break the quorum crash.
     QuorumKilled,
+    /// The databases of that many voters become unhealthy.
     DatabasesDown,
     ClockForward,
     ClockBack,
@@ -116,6 +122,7 @@ impl World {
     }
 
     pub fn schedule_next_fault(&mut self) {
+        // The gap is 0.5 to 14 s at the normal rate of 100. A rate of 0 schedules no fault.
         let spread = self.random.between(500, 14_000) * 100;
         if let Some(gap) = spread.checked_div(self.config.fault_rate) {
             self.schedule(self.now + gap, Event::Fault);
@@ -199,7 +206,8 @@ impl World {
         member.set_clock(now, offset_ms);
     }
 
-    /// Kills a daemon. Its running effect may survive as an orphan that holds the executor's lock.
+    /// Kills a daemon until `until_ms`. Its running effect (an operation on the host) may survive
+    /// as an orphan process. The next daemon cannot act until that has finished.
     pub fn crash_daemon(&mut self, id: MemberId, until_ms: u64) {
         if !self.member(id).has_power() || matches!(self.member(id).daemon, Daemon::Down { .. }) {
             return;
@@ -256,6 +264,7 @@ impl World {
         }
     }
 
+    /// Powers a host off until `until_ms`, or permanently if that is `u64::MAX`.
     pub fn power_off(&mut self, id: MemberId, until_ms: u64) {
         if !self.member(id).has_power() {
             return;
@@ -313,6 +322,7 @@ impl World {
         self.schedule(until_ms, Event::Heal);
     }
 
+    /// Returns just enough random voters that the others have no quorum.
     fn random_majority(&mut self) -> Vec<MemberId> {
         let mut voters: Vec<MemberId> = self.log.voters.iter().copied().collect();
         let spared = (voters.len() - 1) / 2;
@@ -323,6 +333,8 @@ impl World {
         voters
     }
 
+    /// Breaks the quorum until `until_ms`. Freezes the daemons if `frozen` is set, or else kills
+    /// them.
     fn lose_majority(&mut self, until_ms: u64, frozen: bool) {
         for member in self.random_majority() {
             if frozen {
@@ -379,7 +391,8 @@ impl World {
         member.boot += 1;
         member.booted_ms = now;
         member.crash_restarts = 0;
-        // The supervisor starts any binary that the host's ledger allows, without a permit.
+        // At boot the supervisor needs no permission from the leader. It starts the installed
+        // binary if the host's ledger (its durable progress record) allows that binary.
         let allowed = member
             .host
             .installed

@@ -1,6 +1,11 @@
 //! The test oracle. It applies each entry to its own copy of the cluster state at the moment of
 //! commit, and then checks the invariants. It sees more than any member can, and changes no
 //! member's state.
+//!
+//! `docs/internals/invariants.md` defines the numbered invariants. A slot is a node's right to be
+//! down, a permit is a host's short lease for one disruptive step, and a generation numbers the
+//! leader's instructions to a node. Fields that end in `run_ms` use the replicated clock for
+//! deadlines.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -129,6 +134,7 @@ pub struct Oracle {
     generations: BTreeMap<NodeName, Generation>,
     violation: Option<Violation>,
     removed: Vec<MemberId>,
+    /// A member whose slot an operator released since the world last asked.
     written_off: Option<MemberId>,
     plan_ended: Option<PlanId>,
     pub journal: Vec<Record>,
@@ -136,6 +142,7 @@ pub struct Oracle {
     pub left_out: BTreeSet<NodeName>,
     /// What operators requested, tracked from accepted commands independently of the state.
     pub orders: CommandHistory,
+    /// The last sample of each of the two tracked scopes (groups of nodes).
     scope_statuses: [Option<(BTreeSet<NodeName>, ScopeSample)>; 2],
 }
 
@@ -277,6 +284,8 @@ impl Oracle {
         }
     }
 
+    /// Records removed nodes, slots released by an operator and finished plans, for the world to
+    /// collect.
     fn record_endings(&mut self, facts: &[Record], before: Option<&State>) {
         for record in facts {
             match &record.fact {

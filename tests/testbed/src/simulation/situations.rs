@@ -11,7 +11,8 @@ use aegis_updates_core::state_machine::state::Reply;
 use super::coverage::Coverage;
 
 /// Situations that a long run must reach: accepted commands, rejection codes, safety checks (gates)
-/// that blocked a plan, and events on hosts.
+/// that blocked a plan, and events on hosts. Each string must match the label passed to
+/// `record_situation`.
 pub const REQUIRED_SITUATIONS: &[&str] = &[
     "HoldRolls",
     "ReleaseHold",
@@ -57,8 +58,8 @@ impl Coverage {
         self.situation_seeds.insert(what, 1);
     }
 
-    /// Records the safety checks that block a plan. The slot check counts only while several plans
-    /// are active.
+    /// Records the safety checks that block a plan. The check for a free slot (a node's right to be
+    /// down) counts only while several plans are active.
     pub fn record_blocked_gates<'a>(
         &mut self,
         codes: impl Iterator<Item = &'a str>,
@@ -132,8 +133,8 @@ impl Coverage {
     }
 }
 
-/// Maps a node status to its name in the transition table, where every step from the grant to the
-/// end of the soak is `Updating`.
+/// Maps a node status to its name in the transition table, where all the steps of a node's update
+/// count as `Updating`.
 fn table_status(name: &str) -> &str {
     let is_updating = name == "Granted"
         || progress::Step::GRANTED_STEPS

@@ -11,7 +11,9 @@ const TAIL: u64 = 400;
 pub struct Trace {
     hash: Sha256,
     lines: Vec<String>,
+    /// Whether to store the lines as well as hash them.
     keep: bool,
+    /// A buffer that is reused for each line.
     line: String,
 }
 

@@ -1,6 +1,6 @@
-//! The parts of I23 that the state machine enforces: a command from the wrong proposer is rejected,
-//! a rejected command changes nothing, and no secret appears in the state, the journal or a
-//! rejection.
+//! Checks the parts of invariant I23 (authorization and secrecy) that the state machine enforces. A
+//! command from the wrong proposer is rejected, and a rejected command changes nothing. No secret
+//! appears in the state, the journal or a rejection.
 //!
 //! Route roles, logs and metrics are outside the layers that the simulation runs. The API and
 //! daemon tests cover them.

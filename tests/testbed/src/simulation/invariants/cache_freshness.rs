@@ -29,9 +29,10 @@ pub fn check_served_value(
     })
 }
 
-/// Checks that the leader appends a restart permit only after every reachable host has applied the
-/// invalidations up to `requested_at`, the log index at which the permit was requested. The leader
-/// may stop waiting after `CACHE_BARRIER_MAX`.
+/// Checks the cache barrier for a restart permit, the lease that lets a host stop its database. The
+/// leader may append the permit only after every reachable host has applied the invalidations up to
+/// `requested_at`, the log index at which the permit was requested. The leader may stop waiting
+/// after `CACHE_BARRIER_MAX`.
 ///
 /// `reachable` lists the other hosts that the leader can reach, each with its true applied index.
 pub fn check_barrier(

@@ -7,6 +7,8 @@ use aegis_updates_core::plans::progress::{Progress, Status};
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;
 
+/// Checks that a grant (the leader's decision to disrupt a node) does not go beyond the canary
+/// nodes too early.
 pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let Some((grant, plan)) = step.forward_grant() else {
         return Ok(());
@@ -36,5 +38,6 @@ pub fn all_updated(plan: &&Plan) -> bool {
 /// Returns whether this plan updated the node. A node that already ran the release does not test
 /// the update, so it does not count.
 fn is_updated(node: &Progress) -> bool {
+    // `permitted` means that this plan allowed the host to disrupt its database.
     node.permitted && node.status == Status::Updated
 }

@@ -20,7 +20,7 @@ pub enum CheckOutcome {
 pub const CHECK_FAILURE: &str = "its check has an objection";
 
 /// Checks that a host's result agrees with `checked`, the newest outcome of its checks for the same
-/// generation.
+/// update. `None` means that they have not run.
 pub fn check_result(answer: &IntentResult, checked: Option<CheckOutcome>) -> Result<(), String> {
     let wanted = match answer {
         IntentResult::Updated { .. } => CheckOutcome::Passed,

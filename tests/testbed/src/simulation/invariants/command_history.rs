@@ -26,10 +26,12 @@ use crate::simulation::oracle::Step;
 pub struct CommandHistory {
     /// The wall time at which each hold expires, by owner.
     pub holds: BTreeMap<String, u64>,
+    /// The gates (safety checks) that operators have overridden, by plan.
     pub overridden: BTreeSet<(PlanId, Gate)>,
-    /// Plans that have had a grant.
+    /// Plans that have had a grant (the leader's decision to disrupt a node).
     pub granted: BTreeSet<PlanId>,
-    /// Plans that have had a restart permit, even if that node has since left the cluster.
+    /// Plans that have allowed a host to restart its database, even if that node has since left the
+    /// cluster.
     pub past_commit_point: BTreeSet<PlanId>,
     /// Plans whose canary nodes have all been updated at some point.
     pub canaries_updated: BTreeSet<PlanId>,
@@ -41,6 +43,7 @@ pub struct CommandHistory {
     pub previews: BTreeMap<Digest, PreviewBasis>,
     pub tokens: BTreeMap<String, TokenHistory>,
     pub approvals_needed: usize,
+    /// Named groups of nodes, by scope name.
     pub scopes: BTreeMap<NodeName, Scope>,
     /// The author of each plan: the token that created it or last changed its release file.
     pub authors: BTreeMap<PlanId, String>,
@@ -109,6 +112,8 @@ impl CommandHistory {
     fn record_plan_command(&mut self, step: &Step<'_>, reply: &Reply, by: &str) {
         let head = &step.after.head;
         let ends_in = |ms: u64| {
+            // A drain expires by run time (the replicated clock for deadlines), or by wall time on
+            // a host that is cut off.
             let (run_ms, wall_ms) = (head.clock.run_ms + ms, head.clock.wall_ms + ms);
             (DrainExpiry { run_ms, wall_ms }, head.applied)
         };

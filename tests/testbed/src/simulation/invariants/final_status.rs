@@ -1,5 +1,6 @@
-//! I10: a plan's final status is accurate. `Completed` requires that every node last reported the
-//! plan's version, and `RolledBack` that no node remains on the new binary.
+//! Checks invariant I10: a plan's final status is accurate. `Completed` requires that every node
+//! last reported the plan's version, and `RolledBack` that no node remains on the new binary. A
+//! node must also roll back to the binary that it ran before the plan.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
@@ -26,8 +27,8 @@ pub fn check_state(step: &Step<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that a node rolls back to the target that it had reported before its drain permit in this
-/// plan, however often it was retried since.
+/// Checks that a node rolls back to the target that it had reported when this plan first allowed it
+/// to drain, however often it was retried since.
 fn check_rollback_target(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
     let (plan, name, what, goes_to) = match fact {
         Fact::Granted {
@@ -95,8 +96,8 @@ pub fn check_hosts(world: &mut World, ended: PlanId) {
     }
 }
 
-/// Returns whether the host acted without a quorum and has not reported it yet. The plan's status
-/// cannot reflect such an action.
+/// Returns whether the host's ledger (its durable progress record) shows an action that it took
+/// without a quorum and has not reported yet. The plan's status cannot reflect such an action.
 fn has_unreported_recovery(ledger: &Ledger) -> bool {
     let is_recovery_report = |observation: &Observation| {
         matches!(

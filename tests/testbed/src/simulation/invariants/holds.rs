@@ -1,6 +1,7 @@
 //! Checks on holds, with which an operator blocks all updates for a time.
 //!
-//! While a hold is active, only rollbacks get grants. A hold ends when it expires or is released.
+//! While a hold is active, only rollbacks get grants (the leader's decisions to disrupt a node). A
+//! hold ends when it expires or is released.
 
 use aegis_updates_core::state_machine::hold_gates;
 

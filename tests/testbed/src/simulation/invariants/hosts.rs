@@ -1,8 +1,14 @@
 //! Checks on the steps that a host takes on its own between log entries.
 //!
-//! A host must use a permit before its lease expires, verify a download before using it (I6),
-//! install the new binary before it stops the database, and soak an updated node. If it abandons an
-//! update, it must leave the node unchanged.
+//! A host must:
+//!
+//! - swap the binary before its permit (a short lease from the leader) expires;
+//! - confirm that a node is still unhealthy before it drains it for that reason;
+//! - end a timed drain promptly;
+//! - verify a download before using it (invariant I6);
+//! - install the new binary before it stops the database;
+//! - soak an updated node, that is, observe it in rotation for a while;
+//! - leave the node unchanged if it abandons an update.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;

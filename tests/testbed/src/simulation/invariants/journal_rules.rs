@@ -1,9 +1,12 @@
-//! Applies the testbed's journal rules, which all test suites share, to each entry of the
-//! simulation.
+//! Applies the journal rules in `crate::rules`, which all test suites share, to each entry of the
+//! simulation. Also checks that grants, permits and freed slots are journaled.
 //!
 //! A rule evaluates one fact (an audit event in the journal) against the preceding cluster status.
 //! Other suites reconstruct that status from the journal. Here it is built from the state machine's
 //! own state, so a missing fact cannot hide a violation.
+//!
+//! A grant is the leader's decision to disrupt a node, and a permit is a short lease for one
+//! disruptive step.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +23,8 @@ use crate::rules::journal_state::JournalState;
 use crate::rules::{journal_state, min_available};
 use crate::simulation::oracle::Step;
 
-/// Returns the name and the description of the first rule that the entry violates.
+/// Returns the name and the description of the first rule that the entry violates. Entries whose
+/// previous state was not captured are not checked.
 pub fn check(step: &Step<'_>) -> Option<(&'static str, String)> {
     let before = standing(step.before?, step.command);
     let mut facts = step.facts.iter();
@@ -53,11 +57,12 @@ fn check_freed_slots(step: &Step<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks I1 for a rollback grant that is not `marked`, that is, not granted because the node is
-/// unhealthy. Such a grant needs enough other healthy databases, whatever the health of its own
-/// node.
+/// Checks invariant I1 for an ordinary rollback grant, one that is not granted because the node is
+/// unhealthy. Unless the node already holds a slot, such a grant needs enough other healthy
+/// databases, whatever the health of its own node.
 ///
-/// The shared rule cannot check this, because the journal does not record the mark.
+/// The shared rule cannot check this, because the journal does not record why a rollback was
+/// granted.
 fn check_unmarked_rollback(step: &Step<'_>, before: &JournalState) -> Result<(), String> {
     let (Command::Grant(grant), Ok(_)) = (step.command, step.result) else {
         return Ok(());

@@ -6,8 +6,8 @@
 //! `check` for every applied entry. The model leader and hosts call the other checks at the moment
 //! they act. A check returns `Err` with a description of the violation.
 //!
-//! Rules that need only the journal are shared with the other test suites. They are defined in the
-//! testbed crate, and `journal_rules` calls them.
+//! Rules that need only the journal are shared with the other test suites. They are defined in
+//! `crate::rules`, and `journal_rules` calls them.
 
 pub mod approvals;
 pub mod authorization;

@@ -1,8 +1,8 @@
-//! I17: the versions of the release repository's metadata, revocations and minimum cache epochs
-//! never regress.
+//! Checks invariant I17: the versions of the release repository's metadata, revocations and minimum
+//! cache epochs (`floors` in the state) never regress.
 //!
 //! The only exception is `TrustRepository`, with which an administrator starts over with a
-//! repository. `permits` checks that no permit is accepted for a revoked release.
+//! repository. The `permits` module checks that no host is allowed to install a revoked release.
 
 use aegis_updates_core::state_machine::commands::Command;
 use aegis_updates_core::state_machine::state::State;

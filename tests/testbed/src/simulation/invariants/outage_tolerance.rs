@@ -1,8 +1,10 @@
-//! I22: no permit is accepted without a quorum. A leader change, a clock jump or an outage within
-//! the grace period causes no rollback, failure or repeated step.
+//! Checks invariant I22: no permit (a host's lease to disrupt its database) is accepted without a
+//! quorum. A leader change, a clock jump or an outage within the grace period causes no rollback,
+//! failure or repeated step.
 //!
-//! The cluster measures time with two replicated clocks, run time and wall time. These checks
-//! compare its decisions with the true time of the simulation.
+//! The cluster measures time with two replicated clocks. Run time (`run_ms`) drives deadlines and
+//! barely advances without a quorum. Wall time follows the clocks of a majority of the voters.
+//! These checks compare the cluster's decisions with the true time of the simulation.
 
 use aegis_updates_core::base::limits::{QUORUM_ACK_AGE_MAX, RECONNECT_GRACE, TICK_INTERVAL};
 use aegis_updates_core::journal::fact::Fact;

@@ -1,9 +1,10 @@
 //! Checks on permits, the short leases that a host needs before it drains, restarts or starts its
 //! database.
 //!
-//! A permit is valid only for the newest attempt of the node's newest generation (its fencing
-//! token), and only while the plan still requires the disruption. This is checked when a permit is
-//! accepted and again when a host uses it.
+//! The leader gives each node an intent (an instruction with a goal), numbered by a generation. A
+//! permit is valid only for the newest attempt of the node's newest generation, and only while the
+//! plan still requires the disruption. This is checked when a permit is accepted and again when a
+//! host uses it.
 
 use aegis_updates_core::base::ids::{Generation, NodeName};
 use aegis_updates_core::fleet::intent::{Goal, Permit, PermitKind};

@@ -1,8 +1,9 @@
 //! Checks the handling of a database quorum loss, in which too few databases are serving.
 //!
 //! The leader must report a loss if, and only if, it lasts longer than `quorum_loss_grace`, and
-//! must grant no update during one. A reported loss either pauses the plan or starts the notice
-//! period after which the plan rolls back. The checks use the health reports that the leader really
+//! must start no node's update during one. A reported loss either pauses the plan or starts the
+//! notice period after which the plan rolls back. That period is measured in run time (`run_ms`,
+//! the replicated clock for deadlines). The checks use the health reports that the leader really
 //! received.
 
 use aegis_updates_core::base::quorum_math::majority;
@@ -44,6 +45,8 @@ pub fn check_decision(
         nodes - reports.iter().filter(|report| lost(report)).count() < serve
     };
     let now = too_few(&|report| report.lost_for_ms.is_some());
+    // A database stopped serving somewhere between its last healthy report and its first unhealthy
+    // one. A loss may be reported by the first measure, and must be reported by the second.
     let perhaps =
         too_few(&|report| report.lost_for_ms.is_some() && report.healthy_ago_ms > grace_ms);
     let surely = too_few(&|report| report.lost_for_ms.is_some_and(|lost_ms| lost_ms > grace_ms));

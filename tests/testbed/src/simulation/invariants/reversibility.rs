@@ -1,8 +1,9 @@
-//! I21: a rollback is possible until a plan's point of no return, and is rejected before it starts
-//! after that point.
+//! Checks invariant I21: a rollback is possible until a plan's point of no return, and is rejected
+//! before it starts after that point. Only an irreversible plan has such a point, when it first
+//! allows a database to restart.
 //!
-//! This file also checks that a plan that would downgrade a node is neither created nor executed
-//! without `allow_downgrade`.
+//! This file also checks that backups exist before they are needed, and that a plan that would
+//! downgrade a node is neither created nor executed without `allow_downgrade`.
 
 use std::collections::BTreeSet;
 
@@ -47,8 +48,9 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     }
 }
 
-/// Checks that a plan with `--snapshot` gets no grant until its state snapshot and database backups
-/// are complete, unless an operator overrode that check.
+/// Checks that a plan with `--snapshot` gets no grant (the leader's decision to disrupt a node)
+/// until its state snapshot and database backups are complete, unless an operator overrode that
+/// check.
 fn check_backups_complete(state: &State, grant: &Grant) -> Result<(), String> {
     let Some(plan) = state
         .plans

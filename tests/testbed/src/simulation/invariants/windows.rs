@@ -1,6 +1,6 @@
-//! Checks maintenance windows. A node gets a grant only inside its plan's window, and only if its
-//! update can finish before the window ends. A plan that fits into one window does not start if too
-//! little of the current window is left.
+//! Checks maintenance windows. A node gets a grant (the leader's decision to update it) only inside
+//! its plan's window, and only if its update can finish before the window ends. A plan that fits
+//! into one window does not start if too little of the current window is left.
 
 use aegis_updates_core::plans::gates::Gate;
 use aegis_updates_core::plans::progress::Status;

@@ -1,8 +1,10 @@
 //! Drives one host's agent state machine: passes inputs to `advance` and performs the actions that
 //! it returns. Also models the messages between hosts and the leader.
 //!
-//! The ledger is the agent's durable record of its progress. A permit is a short lease from the
-//! leader to drain, restart or start. Operations on the host are modelled in `effects`.
+//! The ledger is the agent's durable record of its progress. An intent is the leader's instruction
+//! to a node, numbered by a generation. A permit is a short lease from the leader to drain, restart
+//! or start. Effects (operations on the host) are modelled in `effects`. They run under the
+//! executor's lock, so only one runs at a time.
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
@@ -55,7 +57,8 @@ pub struct RunningEffect {
 #[derive(Debug, Clone)]
 pub enum Message {
     Report(Observation),
-    /// A permit request. It carries its arrival while it waits at the leader's cache barrier.
+    /// A permit request. The `Arrival` is set while the request waits at the leader's cache barrier
+    /// (see `caches`).
     Permit(NodeName, Permit, Option<Arrival>),
     /// A health sample, with the sender's wall clock and applied index.
     Sample(Sample, u64, u64),
@@ -74,8 +77,8 @@ impl Agent {
     }
 }
 
-/// Returns whether the agent already has this node's current state. Avoids building an `Applied`,
-/// because it runs after every entry.
+/// Returns whether the agent already has this node's current state. This runs after every entry, so
+/// it avoids building an `AppliedState`. `live` says whether the node's plan is active.
 fn is_unchanged(known: &AppliedState, node: &Node, live: bool) -> bool {
     known.sequence == node.sequence
         && known.generation == node.generation
@@ -159,6 +162,8 @@ impl World {
         let is_self_contained =
             plan.is_none_or(|plan| !plan.strategy.hard_fork && plan.until.is_none());
         let contact = member.agent.contact_ms.max(member.booted_ms);
+        // A timed drain expires by the replicated run time, or by the local wall clock if the host
+        // is cut off.
         let is_over = |until: DrainExpiry| {
             if self.now.saturating_sub(contact) < ISOLATED_AFTER.0 {
                 until.run_ms <= member.state.run_ms()
@@ -268,6 +273,7 @@ impl World {
                     self.trace.record(now, format_args!("{name} ready={ready}"));
                     self.member_mut(id).host.ready = ready;
                     self.truth.record_readiness(id, &self.members, now, !ready);
+                    // `false`: this is a readiness change, not a stop.
                     self.check_data_invariant(id, false);
                 }
             }

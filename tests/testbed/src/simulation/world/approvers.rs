@@ -23,7 +23,7 @@ const OLD_ADMIN: &str = "olga";
 const FRIEND: &str = "fred";
 const NEW_ADMIN: &str = "nina";
 const SCRIPT: &str = "script";
-/// Includes the operator, who creates the plans and also has a key.
+/// Every user who may sign an approval. This includes the operator, who creates the plans.
 const SIGNERS: [&str; 6] = ["ann", "bob", "eve", "operator", OLD_ADMIN, FRIEND];
 const TTL_MS: u64 = 86_400_000;
 

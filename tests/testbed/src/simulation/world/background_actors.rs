@@ -1,5 +1,6 @@
-//! Models background activity: a release publisher, an approver, a second team, journal pruning,
-//! and the members' part in state snapshots.
+//! Models background activity: a release publisher, an approver, a second team, cache
+//! invalidations, journal pruning, identity epoch changes, and state snapshots with their database
+//! backups.
 //!
 //! These actors seed their own generators from the current time. They therefore do not affect a
 //! seed's other random draws until one of them acts.
@@ -26,6 +27,7 @@ use super::approvers::APPROVER;
 use crate::simulation::random::Random;
 
 impl World {
+    /// Takes at most one random action. Does nothing unless the seed has an intervening operator.
     pub fn step_background_actors(&mut self) {
         if !self.config.operator_intervenes {
             return;
@@ -150,6 +152,7 @@ impl World {
             return;
         };
         let made = if member.host.is_healthy(self.now) {
+            // The backup's name encodes its data format, which a restore reads back.
             Ok(format!("form-{}", member.host.data_format))
         } else {
             Err("no answer".to_owned())

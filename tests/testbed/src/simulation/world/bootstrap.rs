@@ -168,6 +168,7 @@ impl World {
     }
 }
 
+/// Returns the node name for a zero-based host index: `n1` for 0.
 fn name(number: usize) -> NodeName {
     // `n1` and the like are well-formed.
     format!("n{}", number + 1)
@@ -175,6 +176,7 @@ fn name(number: usize) -> NodeName {
         .unwrap_or_else(|_| unreachable!("n{number} is a name"))
 }
 
+/// Returns a membership entry with the first `members` members, of which the first `voters` vote.
 fn membership(voters: usize, members: usize) -> Payload {
     let up_to = |count: usize| (1..=count as u64).map(MemberId).collect::<Vec<_>>();
     Payload::Membership {
@@ -184,6 +186,7 @@ fn membership(voters: usize, members: usize) -> Payload {
     }
 }
 
+/// Creates the member for a zero-based host index, with the binary `first` installed.
 fn member(number: usize, first: Digest) -> Member {
     Member {
         id: MemberId(number as u64 + 1),

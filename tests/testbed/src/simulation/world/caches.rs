@@ -1,5 +1,6 @@
-//! Models clients that cache and invalidate values on members, and the leader's cache barrier
-//! (I20). The barrier delays a restart permit until the other members have applied the latest
+//! Models clients that cache and invalidate values on members, and the leader's cache barrier.
+//! Invariant I20 requires that no member serves an invalidated value. The barrier delays a restart
+//! permit (a host's lease to restart its database) until the other members have applied the latest
 //! invalidation.
 
 use aegis_updates_core::base::ids::{MemberId, NodeName};
@@ -11,7 +12,7 @@ use aegis_updates_core::state_machine::commands::InvalidateCache;
 use super::World;
 use crate::simulation::invariants::cache_freshness;
 
-/// How long a permit request waits at the barrier for new health samples, as in `control`.
+/// How long a permit request waits at the barrier for new health samples, as in the real daemon.
 const NEXT_SAMPLES_MS: u64 = 1_300;
 
 /// The time and the leader's log indexes when a permit request arrived.
@@ -19,6 +20,7 @@ const NEXT_SAMPLES_MS: u64 = 1_300;
 pub struct Arrival {
     pub at_ms: u64,
     pub applied: u64,
+    /// The index of the newest cache invalidation, or 0 if there has been none.
     pub invalidated: u64,
 }
 
@@ -53,6 +55,7 @@ impl World {
         if !self.actor_random.percent(40) {
             return;
         }
+        // An empty list of keys invalidates all of them.
         let keys = self
             .actor_random
             .percent(80)
@@ -68,6 +71,7 @@ impl World {
         }
     }
 
+    /// Captures the `Arrival` of a permit request that reaches `leader` now.
     pub fn arrival(&self, leader: MemberId) -> Arrival {
         let head = &self.member(leader).state.head;
         Arrival {

@@ -67,6 +67,9 @@ impl World {
         }
     }
 
+    /// Returns whether the host is still drained although it could know that its drain has expired.
+    /// A host that is cut off uses its wall clock. Others use run time, the replicated clock for
+    /// deadlines.
     fn is_overdue(&self, member: &Member) -> bool {
         let agent = &member.agent;
         let work = agent.disk.work.as_ref().filter(|work| work.is_drained());
@@ -83,10 +86,11 @@ impl World {
         is_over && agent.machine.is_some() && member.applied as u64 >= *entry_index
     }
 
-    /// Checks that the old and the new release never serve at the same time during a hard fork.
+    /// Checks that the old and the new release never serve at the same time during a hard fork (an
+    /// update to a release that cannot run beside the old one).
     ///
-    /// Rollbacks are exempt. There, nodes wait for each other only as long as a permit may take,
-    /// because clients have no other node to use.
+    /// Rollbacks are exempt. In a rollback, nodes wait for each other only briefly, because clients
+    /// have no other node to use.
     fn check_hard_fork(&mut self) {
         let plan = self.oracle.state.live_plan();
         let moves = |plan: &&Plan| {

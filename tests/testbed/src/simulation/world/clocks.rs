@@ -15,6 +15,7 @@ use super::member::Member;
 const RECENT_MS: u64 = 24_000 + 6_100 + HEALTH_AGE_MAX.0;
 
 impl Member {
+    /// Sets this member's wall clock to `offset_ms` ahead of the true time.
     pub fn set_clock(&mut self, now_ms: u64, offset_ms: i64) {
         self.wall_jumps.push((now_ms, self.wall_offset_ms));
         self.wall_offset_ms = offset_ms;
@@ -32,7 +33,8 @@ impl Member {
 }
 
 impl World {
-    /// Returns the wall time that a leader stamps on an entry, computed as in `control`.
+    /// Returns the wall time that a leader stamps on an entry. As in the real daemon, it is the
+    /// latest time that a majority of the voters' clocks have reached.
     pub fn cluster_wall_ms(&self, id: MemberId) -> u64 {
         let member = self.member(id);
         let reads = |voter: &MemberId| {

@@ -1,6 +1,7 @@
-//! Models the colleagues: optional actors that work alongside the operator. They place holds, label
-//! nodes, override safety checks (gates), preview plans and abort state snapshots. Each seed has
-//! only some of them, so that most plans still finish.
+//! Models the colleagues: optional actors that work alongside the operator. Those in this file
+//! place holds (which block all updates for a time), label nodes, override safety checks (gates),
+//! preview plans and abort state snapshots. The others are in `approvers`, `caches` and `intruder`.
+//! Each seed has only some of them, so that most plans still finish.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
@@ -65,6 +66,7 @@ impl World {
         }
     }
 
+    /// Sometimes places a hold, releases one or labels a node.
     fn hold(&mut self) {
         let who = ["hanna", "hugo"][self.actor_random.between(0, 1) as usize];
         let (ttl_ms, all) = (
@@ -134,6 +136,7 @@ impl World {
             && state.plans.len() == 1
             && self.actor_random.percent(20)
         {
+            // 1 selects the second release.
             self.create_plan("prepare the next plan", 1);
         }
     }
@@ -153,6 +156,7 @@ impl World {
     }
 }
 
+/// Returns a command that overrides `gate`, or cancels the override if `withdrawn` is set.
 fn override_command(plan: PlanId, gate: Gate, withdrawn: bool) -> Command {
     Command::OverrideGate(OverrideGate {
         plan,

@@ -115,6 +115,8 @@ impl World {
         true
     }
 
+    /// Commits the entries that are ready and passes them to the oracle. The leader applies them at
+    /// once, and each reachable follower usually does.
     fn commit(&mut self, leader: MemberId, reached: &[MemberId]) {
         let before = self.log.len();
         let count = self.log.advance(reached, self.now, &mut self.random);
@@ -149,7 +151,8 @@ impl World {
         self.now < self.member(member).lags_until_ms
     }
 
-    /// Applies all outstanding committed entries to a member's state.
+    /// Applies all outstanding committed entries to a member's state. Then notifies its agent, and
+    /// does the member's part in any state snapshot.
     fn deliver(&mut self, id: MemberId) {
         let length = self.log.len();
         self.log.mark_stored(id, length);
@@ -187,6 +190,8 @@ impl World {
             }
             member.applied += 1;
             (member.applied_ms, member.stamped_ms) = (now, now);
+            // If this is the leader's own clock tick, record its delay. The next tick reports that
+            // delay unless this one already did.
             if let (Some(ticket), Some(lead)) = (entry.ticket, &mut member.lead) {
                 lead.in_flight.remove(&ticket);
                 if let Some(tick) = lead.tick.take_if(|tick| tick.ticket == ticket) {
@@ -216,7 +221,7 @@ impl World {
     }
 
     /// Appends a command on a member that believes it is the leader. The entry may never be
-    /// committed.
+    /// committed. Returns `None` if the member does not lead or has not opened its term.
     pub fn append(
         &mut self,
         id: MemberId,
@@ -241,6 +246,7 @@ impl World {
             number: member.tickets,
         };
         let elapsed_ms = now - member.stamped_ms;
+        // How far the entry may advance run time, the replicated clock for deadlines.
         let run_ms = run_ms(elapsed_ms, now - member.applied_ms);
         member.stamped_ms = now;
         let wall_ms = self.cluster_wall_ms(id);

@@ -1,5 +1,7 @@
-//! The data invariant: a plan never returns a restarted node to rotation before its data is
-//! compared and its stored writes are replayed, and never stops a database that it has not protected.
+//! Models the steps of a plan with data checks, and checks the `data` invariant.
+//!
+//! Such a plan stops a database only while the writes replicated to it are being stored for replay.
+//! It returns the node to rotation only after its data is compared and those writes are replayed.
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::host_machine::{
@@ -11,6 +13,7 @@ use super::World;
 use super::host::DataChecks;
 
 impl World {
+    /// Applies one data step to the model host.
     pub(super) fn data_effect(
         &mut self,
         id: MemberId,
@@ -40,7 +43,9 @@ impl World {
         Ok(EffectOutput::Data(outcome))
     }
 
-    /// Called when a database is stopped, and when a node's readiness changes.
+    /// Checks the `data` invariant. Called when a database is stopped (`is_stop`), and when a
+    /// node's readiness changes. Actions that a host takes without a quorum (`recovery`) are
+    /// exempt.
     pub(super) fn check_data_invariant(&mut self, id: MemberId, is_stop: bool) {
         let member = self.member(id);
         let ledger = &member.agent.disk;

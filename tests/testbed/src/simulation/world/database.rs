@@ -13,6 +13,8 @@ const BACKOFF_MS: u64 = 500;
 const BACKOFF_MAX_MS: u64 = 8_000;
 
 impl World {
+    /// Starts the installed binary if possible, and checks that it is a verified or saved one
+    /// (invariant I5).
     pub fn start_database(&mut self, id: MemberId) {
         let now = self.now;
         let at = self.index_of(id);
@@ -41,8 +43,8 @@ impl World {
         }
     }
 
-    /// Checks I21 on every start, whatever triggered it: a requested data copy or restore has
-    /// already happened.
+    /// Checks on every start, whatever triggered it, that a requested data copy or restore has
+    /// already happened. Otherwise a rollback would be impossible (invariant I21).
     fn check_data_before_start(&mut self, id: MemberId, digest: Digest, format_before: u8) {
         let member = self.member(id);
         let Some(work) = member.agent.disk.work.as_ref().filter(|work| work.acted) else {
@@ -82,6 +84,7 @@ impl World {
         self.truth.record_check("I21", id, result);
     }
 
+    /// Ends the process numbered `run`, if it is still running, and schedules a restart.
     pub fn handle_database_exit(&mut self, id: MemberId, run: u64) {
         let now = self.now;
         let at = self.index_of(id);
@@ -98,6 +101,7 @@ impl World {
         self.trace
             .record(now, format_args!("{name} run {run} ends"));
         let restarts = &mut self.members[at].crash_restarts;
+        // A process that ran for more than 10 s resets the backoff.
         *restarts = if lived > 10_000 { 0 } else { *restarts + 1 };
         let wait = (BACKOFF_MS << (*restarts).min(5)).min(BACKOFF_MAX_MS);
         self.schedule(now + wait, Event::SupervisorRestart { member: id });

@@ -1,8 +1,13 @@
 //! Models the agent's effects (operations such as stage, swap and stop) on a host: their duration,
-//! their changes and their results.
+//! their changes and their results. It also checks the invariants that concern them, by the numbers
+//! in `docs/internals/invariants.md`.
 //!
 //! An effect is started, applied and finished in three separate events. A crash can therefore come
 //! before it is applied, come after it, or leave it running.
+//!
+//! `agent.disk` is the host's durable record of its progress. It holds the intent (the leader's
+//! current instruction) and that intent's number, the generation. A permit is a short lease from
+//! the leader for one disruptive step.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
@@ -18,6 +23,8 @@ use super::{Event, World};
 use crate::simulation::invariants::{hosts, permits, reversibility};
 
 impl World {
+    /// Starts the effect `what`, whose ID is `act`, and schedules the moment at which it is
+    /// applied.
     pub fn start_effect(&mut self, id: MemberId, act: u64, what: Effect) {
         let (now, name) = (self.now, self.member(id).name.clone());
         self.trace
@@ -150,6 +157,8 @@ impl World {
         running.filter(|running| running.id == act && running.incarnation == incarnation)
     }
 
+    /// Changes the model host and returns the effect's result. May move `ends_ms`, its completion
+    /// time.
     fn execute_effect(
         &mut self,
         id: MemberId,
@@ -176,6 +185,7 @@ impl World {
             Effect::Undrain => {
                 self.member_mut(id).host.drained = false;
                 self.truth
+                    // `false`: the database is no longer out of rotation.
                     .record_effect_traffic(id, &self.members, now, false);
                 Ok(EffectOutput::Nothing)
             }
@@ -209,6 +219,7 @@ impl World {
                 locked,
             } => self.swap(id, *digest, *not_after_ms, *locked),
             Effect::Stop { timeout, .. } => {
+                // `true`: this is a stop.
                 self.check_data_invariant(id, true);
                 self.stop(id, timeout.0, ends)
             }
@@ -268,6 +279,8 @@ impl World {
         Ok(EffectOutput::Nothing)
     }
 
+    /// Moves the prepared file to the install path. `not_after_ms` is the end of the permit's lease
+    /// on the host's boot clock. `locked` installs the file so that it cannot be started yet.
     fn swap(
         &mut self,
         id: MemberId,
@@ -425,6 +438,7 @@ impl World {
         let retries = self.config.strategy.deadlines.restart_retries;
         self.truth
             .record_stop(id, now, generation, 1 + retries, isolated);
+        // `true`: the stop takes the database out of rotation.
         self.truth
             .record_effect_traffic(id, &self.members, now, true);
         self.schedule(now + duration_ms, Event::DatabaseExits { member: id, run });

@@ -1,8 +1,10 @@
 //! Records what actually happened on each host, in virtual time: when its database served, what
-//! stopped it and which effects ran. The code under test cannot see this. It supports the
-//! invariants that cannot be checked from the log.
+//! stopped it and which effects (operations on the host) ran. The code under test cannot see this.
+//! It supports the invariants that cannot be checked from the log, which are numbered as in
+//! `docs/internals/invariants.md`.
 //!
-//! A generation is the per-node counter that identifies one instruction from the leader.
+//! A generation is the per-node counter that identifies one instruction from the leader. The soak
+//! is the period in which an updated node is observed before it counts as done.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +41,7 @@ pub struct HostHistory {
     pub checked: Option<(Generation, CheckOutcome)>,
     /// The generation in which a hook failed, if every probe since then was healthy.
     pub hook_failed: Option<Generation>,
-    /// When the host last requested a restart permit.
+    /// When the host last requested a restart permit (the leader's lease to restart the database).
     pub restart_requested_ms: u64,
     /// When the host last returned to rotation.
     pub ready_ms: u64,
@@ -52,8 +54,11 @@ pub struct HostHistory {
     pub soak: Millis,
     /// The time and binary of every database start.
     pub starts: Vec<(u64, Digest)>,
+    /// The newest generation for which an effect has started.
     pub newest_acting: Generation,
+    /// How often each generation installed each binary.
     pub swaps: BTreeMap<(Generation, Digest), u32>,
+    /// How often each generation stopped the database.
     pub stops: BTreeMap<Generation, u32>,
 }
 
@@ -207,7 +212,8 @@ impl GroundTruth {
             .map(|(id, _)| *id)
     }
 
-    /// Stops counting a host as down, because an operator released its slot or removed it.
+    /// Stops counting a host as down, because an operator released its slot (its right to be down)
+    /// or removed it.
     pub fn write_off(&mut self, id: MemberId) {
         self.host(id).down_by_plan = false;
     }
@@ -232,6 +238,7 @@ impl GroundTruth {
     }
 
     /// Records a swap that changed the installed file, and checks that it happens only once (I8).
+    /// `isolated` means that the host is acting without a quorum.
     pub fn record_swap(
         &mut self,
         id: MemberId,

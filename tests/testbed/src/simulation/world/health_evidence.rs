@@ -48,7 +48,8 @@ impl World {
         }
     }
 
-    /// Returns when each reachable, healthy peer last saw this host's database.
+    /// Returns when each reachable, healthy peer last saw this host's database, rounded down to a
+    /// heartbeat.
     pub fn peer_reports(&self, id: MemberId) -> BTreeMap<String, Option<u64>> {
         let heard = self.truth.stopped_and_seen_ms(id).1 / HEARTBEAT_MS * HEARTBEAT_MS;
         self.members

@@ -1,5 +1,5 @@
 //! Models the commands configured on a host: the plan's hooks, which run before and after the
-//! restart, and the checks that run after the soak.
+//! restart, and the checks that run after the soak (the observation period that ends an update).
 
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::fleet::intent::Goal;

@@ -94,8 +94,8 @@ impl Process {
         matches!(self.behaviour, Behaviour::Flapping { .. })
     }
 
-    /// How long peers take to see this process. For every fourth start, that is after it begins to
-    /// serve.
+    /// Returns how long peers take to see this process. For every fourth start, they see it only
+    /// after it begins to serve.
     const fn peer_delay_ms(&self) -> u64 {
         if self.run % 4 == 3 { 3_000 } else { 0 }
     }
@@ -116,7 +116,7 @@ impl Process {
     }
 }
 
-/// A copy of the data directory, as the binary `of` left it.
+/// A copy of the data directory, as the binary with the digest `binary` left it.
 #[derive(Debug, Clone)]
 pub struct DataDirCopy {
     plan: PlanId,
@@ -127,6 +127,7 @@ pub struct DataDirCopy {
 
 #[derive(Debug, Clone)]
 pub struct Host {
+    /// The host's zero-based index.
     pub number: usize,
     /// The file at the install path.
     pub installed: Option<Digest>,
@@ -134,9 +135,11 @@ pub struct Host {
     pub locked: bool,
     /// The file prepared next to the install path, ready to be swapped in.
     pub prepared: Option<Digest>,
+    /// Releases that are downloaded and verified.
     pub staged: BTreeSet<Digest>,
     /// Releases whose download did not match its digest.
     pub corrupt_downloads: BTreeSet<Digest>,
+    /// Previous binaries that were saved for a rollback.
     pub backups: BTreeSet<Digest>,
     /// The format of the data.
     pub data_format: u8,
@@ -151,15 +154,18 @@ pub struct Host {
     pub drained: bool,
     /// The supervisor restarts the database if it exits.
     pub supervised: bool,
+    /// How often a database process has started.
     pub runs: u64,
     /// The time and binary of each unexpected exit.
     pub crashes: Vec<(u64, Digest)>,
 }
 
-/// What the data effects have done on a host. Like their files, it survives a crash.
+/// The progress of a plan's data checks on a host. It is stored on disk, so it survives a crash.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DataChecks {
+    /// Writes replicated to this database are being stored, and have not been replayed yet.
     pub holds_writes: bool,
+    /// The data has not been compared since the update began.
     pub is_unverified: bool,
 }
 
@@ -242,7 +248,9 @@ impl Host {
         Some(self.process.insert(process))
     }
 
-    /// Copies or restores the data before a planned start. Returns the number of writes lost.
+    /// Prepares the data for a planned start of the binary `digest`. Makes the requested `copy`,
+    /// retaining at most two. Without one, restores that binary's copy if it starts with its
+    /// earlier settings. Returns the number of writes lost.
     pub fn prepare_data(
         &mut self,
         digest: Digest,

@@ -1,5 +1,5 @@
-//! Exercises I23 with a model actor that replays commands under the wrong identity and submits URLs
-//! that contain a secret.
+//! Exercises invariant I23 (unauthorized commands change nothing, and secrets never leak). A model
+//! actor replays commands under the wrong identity and submits URLs that contain a secret.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::plans::spec::{Release, Spec};

@@ -1,5 +1,7 @@
 //! Models the leader's loop around the real `decide`. It builds the cluster view, proposes
-//! decisions and clock ticks, hands off leadership and carries out membership changes.
+//! decisions and clock ticks, hands off leadership and carries out membership changes. It also
+//! evaluates requests for permits (a host's short leases to drain or restart), and checks each
+//! decision against the invariants.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +25,7 @@ use crate::simulation::invariants::{convergence, quorum_loss, voter_majority};
 /// The leader stops waiting for a proposal after this long. If it still commits, the state shows
 /// it.
 const PROPOSAL_TIMEOUT_MS: u64 = 2_000;
+/// A handoff (a leadership transfer) counts as failed after this long.
 const HANDOFF_TIMEOUT_MS: u64 = 2_000;
 
 impl World {
@@ -42,6 +45,8 @@ impl World {
         }
         if !head.term.opened {
             if lead.in_flight.is_empty() {
+                // `OpenTerm` reports the longest gap since the last proposed entry. Each election
+                // proves a quorum, so it ends a gap.
                 let elections = member.elected_before.into_iter().chain(member.elected);
                 let moments = member.appended.into_iter().chain(elections);
                 let moments: Vec<_> = moments.chain([member.moment(now)]).collect();
@@ -96,9 +101,9 @@ impl World {
         }
     }
 
-    /// Checks I3 for a grant (the decision to disrupt a node). The voters that recently responded
-    /// to this leader must form a majority without the candidate and the nodes already being
-    /// updated.
+    /// Checks invariant I3 for a grant (the decision to disrupt a node). The voters that recently
+    /// responded to this leader must form a majority without the candidate and the nodes already
+    /// being updated.
     fn check_remaining_voters(&mut self, id: MemberId, candidate: &NodeName) {
         let state = &self.member(id).state;
         // A hard fork stops all databases together, while the daemons keep running.
@@ -183,6 +188,7 @@ impl World {
             .collect();
         let deposed = lead.term != self.log.term;
         let voter = |voter: &MemberId| {
+            // A voter may be up to 128 entries behind and still count as caught up.
             let near = self.log.len() - self.member(*voter).applied.min(self.log.len()) <= 128;
             let responded_recently =
                 self.now - self.last_response_ms(id, *voter) <= QUORUM_ACK_AGE_MAX.0;
@@ -392,8 +398,8 @@ impl World {
     }
 }
 
-/// Returns the time between two moments as `control` computes it: by the boot clock within one
-/// boot, or the time since boot after a reboot.
+/// Returns the time between two moments as the real daemon computes it: by the boot clock within
+/// one boot, or the time since boot after a reboot.
 pub fn idle_ms(appended: Moment, now: Moment) -> u64 {
     if appended.boot == now.boot {
         return now.boot_ms.saturating_sub(appended.boot_ms);

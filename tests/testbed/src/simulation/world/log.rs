@@ -16,6 +16,7 @@ pub enum Payload {
     Membership {
         voters: Vec<MemberId>,
         members: Vec<MemberId>,
+        /// Whether this is the intermediate (joint) configuration of a membership change.
         joint: bool,
     },
     Submission(Box<Submission>),
@@ -38,6 +39,7 @@ pub struct ProposalId {
     pub number: u64,
 }
 
+/// An uncommitted entry, and the earliest time at which it can commit.
 struct Pending {
     entry: Entry,
     ready_ms: u64,
@@ -71,6 +73,7 @@ impl Log {
         }
     }
 
+    /// Returns the number of committed entries.
     pub fn len(&self) -> usize {
         self.committed.len()
     }

@@ -39,6 +39,7 @@ pub struct Member {
     pub daemon: Daemon,
     /// When power returns, if the host is off. `u64::MAX` means that it is permanently lost.
     pub off_until_ms: Option<u64>,
+    /// How often the host has booted.
     pub boot: u64,
     pub booted_ms: u64,
     pub wall_offset_ms: i64,
@@ -53,11 +54,13 @@ pub struct Member {
     pub stamped_ms: u64,
     /// When it received the newest proposed entry.
     pub appended: Option<Moment>,
-    /// When it received the last two blank entries (new terms) since that entry.
+    /// When it received the newest blank entry (the start of a term) since that entry.
     pub elected: Option<Moment>,
+    /// The same for the blank entry before that one.
     pub elected_before: Option<Moment>,
     /// As a follower, it applies no entries until this time.
     pub lags_until_ms: u64,
+    /// Set while it believes that it is the leader.
     pub lead: Option<LeaderState>,
     pub removed: bool,
     pub host: Host,
@@ -83,7 +86,7 @@ pub struct LeaderState {
     pub tick_due_ms: Option<u64>,
     /// The delay of the previous tick, which the next tick must report.
     pub unreported_ms: u64,
-    /// The target and start time of a leadership handoff in progress.
+    /// The target and start time of a leadership transfer in progress.
     pub handoff: Option<(MemberId, u64)>,
     /// When each member last responded.
     pub last_response_ms: BTreeMap<MemberId, u64>,
@@ -101,13 +104,16 @@ pub struct PendingTick {
 /// What a leader knows about one host from its health samples and from direct probes.
 #[derive(Default)]
 pub struct HostEvidence {
+    /// The newest sample, with its arrival time.
     pub newest: Option<(u64, Sample)>,
     /// The member's applied index in the newest sample.
     pub applied: Option<u64>,
     pub unhealthy_since_ms: Option<u64>,
     /// When a sample or a probe last reported the database healthy.
     pub healthy_ms: Option<u64>,
+    /// The time and result of the last direct probe since that sample.
     pub probed: Option<(u64, bool)>,
+    /// When a direct probe last found the database serving.
     pub served_ms: Option<u64>,
 }
 
@@ -122,6 +128,7 @@ impl Member {
         self.off_until_ms.is_none()
     }
 
+    /// Returns the host's monotonic clock, which reads 1 s at boot.
     pub fn boot_ms(&self, now_ms: u64) -> u64 {
         now_ms - self.booted_ms + 1_000
     }

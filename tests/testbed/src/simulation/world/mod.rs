@@ -1,14 +1,15 @@
 //! The simulated world of one seed: members on a model Raft log, hosts, clocks and an event queue
 //! in virtual time.
 //!
-//! The code under test is real: `apply`, `decide`, `permit::may` and `advance`. This module models
+//! The code under test is real: `apply`, `decide`, `check_permit` and `advance`. This module models
 //! everything around it. `log` and `consensus` replace Raft, `leader` and `agent` replace the
 //! daemon's loops, and `host`, `database` and `effects` replace the machine. Other modules act as
 //! operators and clients.
 //!
 //! A run starts with a fault phase, in which faults and operator commands occur at random. After it
-//! the cluster must settle within `SETTLE_TIMEOUT_MS` (I11). Invariants are checked by the oracle
-//! for committed entries, and against `GroundTruth` for events on hosts.
+//! the cluster must settle within `SETTLE_TIMEOUT_MS` (invariant I11): no plan is running and no
+//! healthy node is drained. Invariants are checked by the oracle for committed entries, and against
+//! `GroundTruth` for events on hosts.
 
 pub mod agent;
 pub mod host;
@@ -62,6 +63,7 @@ use super::trace::Trace;
 pub enum Event {
     Raft,
     DaemonStep(MemberId),
+    /// A host sends its periodic health sample to the leader.
     Sample(MemberId),
     HealthProbe(MemberId),
     ApplyEffect {
@@ -84,11 +86,13 @@ pub enum Event {
         to: MemberId,
         input: Box<Input>,
     },
+    /// A leader appends a decision that was delayed.
     Append {
         member: MemberId,
         term: u64,
         command: Box<Command>,
     },
+    /// A leadership transfer completes or fails.
     Transfer {
         from: MemberId,
         to: MemberId,
@@ -104,10 +108,12 @@ pub enum Event {
     Thaw(MemberId),
     PowerCut(MemberId),
     PowerOn(MemberId),
+    /// All network links are restored.
     Heal,
     Fault,
     FaultsEnd,
     Operator,
+    /// The optional actors that work alongside the operator take a step.
     Colleagues,
     RollBack(PlanId),
     DegradeDatabase(MemberId),
@@ -138,8 +144,10 @@ pub struct World {
     pub trace: Trace,
     /// What the leader was waiting for at its last step.
     pub waits: Vec<Wait>,
+    /// Commits are slow until this time.
     pub slow_until_ms: u64,
     pub slow_disk_until_ms: u64,
+    /// The server that hosts the releases is unreachable until this time.
     pub origin_down_until_ms: u64,
     /// Results of effects that have been applied but not yet reported, by member, effect ID and
     /// daemon incarnation.
@@ -148,6 +156,7 @@ pub struct World {
     /// executed.
     previewed: BTreeMap<PlanId, (u64, Digest)>,
     queue: BinaryHeap<Reverse<Scheduled>>,
+    /// The number of events scheduled so far.
     scheduled: u64,
 }
 
@@ -415,6 +424,7 @@ impl World {
     fn maybe_crash(&mut self, id: MemberId) -> bool {
         let dies = self.in_fault_phase()
             && self.config.fault_rate > 0
+            // The probability is 1 in 800 at the normal fault rate of 100.
             && self.random.next() % 4_000 < self.config.fault_rate / 20;
         if dies {
             self.coverage.crashes_between_actions += 1;

@@ -30,6 +30,7 @@ impl World {
         }
     }
 
+    /// Intervenes in the active plan, executes a pending one, or starts something new.
     fn act_as_operator(&mut self) {
         let state = &self.oracle.state;
         if let Some(plan) = state.live_plan().cloned() {
@@ -86,7 +87,7 @@ impl World {
             return self.submit("unquarantine", command);
         }
         if plan_count < self.config.releases.len() {
-            // Now and then the same again: some nodes may be there already.
+            // Sometimes repeat the previous release, which some nodes may already run.
             let same = plan_count > 0 && self.random.percent(15);
             self.coverage.releases += 1;
             self.create_plan("create", if same { plan_count - 1 } else { plan_count });
@@ -242,6 +243,8 @@ impl World {
         }
     }
 
+    /// Creates a plan for the release at index `chosen` in the configuration. `label` names the
+    /// command in the trace.
     pub fn create_plan(&mut self, what: &'static str, asked: usize) {
         let (release, strategy) = (
             self.config.releases[asked].clone(),
@@ -268,6 +271,7 @@ impl World {
         );
     }
 
+    /// Retries the first failed or skipped node.
     fn retry(&mut self, plan: &Plan) {
         let stuck = |status: &progress::Status| {
             matches!(
@@ -321,8 +325,8 @@ impl World {
         }
     }
 
-    /// Tries to release a random node's slot (its share of the disruption budget). The operator
-    /// declares the host off only if it is permanently lost.
+    /// Tries to release a random node's slot (its right to be down). The operator declares the host
+    /// off only if it is permanently lost.
     fn release_slots(&mut self) {
         let held: Vec<(NodeName, MemberId)> = self
             .oracle
@@ -376,8 +380,8 @@ impl World {
             .is_some_and(|(at, _)| self.now - at <= RECONNECT_GRACE.0)
     }
 
-    /// Submits a command as the operator, as if any member had forwarded it to the leader. `what`
-    /// labels it in the trace and the coverage. The command is dropped if no leader is available.
+    /// Submits a command as the operator, as if any member had forwarded it to the leader. `label`
+    /// names it in the trace and the coverage. The command is dropped if no leader is available.
     pub fn submit(&mut self, what: &'static str, command: Command) {
         self.submit_as("operator", Role::Operator, what, command);
     }
