@@ -201,11 +201,8 @@ fn all_help(command: &mut Command) -> String {
 
 /// Returns what a source file can print, which excludes its comments and tests.
 fn printed(path: PathBuf) -> Option<(PathBuf, String)> {
-    if path
-        .iter()
-        .any(|part| part == "tests" || part == "tests.rs")
-        && path.starts_with(root().join("src"))
-    {
+    let relative = path.strip_prefix(root()).unwrap();
+    if relative.iter().any(|part| part == "tests" || part == "tests.rs") {
         return None;
     }
     let text = read(&path);
@@ -227,7 +224,9 @@ fn every_printed_command_parses() {
             .into_iter()
             .map(|path| (path.clone(), read(path))),
     );
-    let product = ["src", "raft/src", "deploy"].into_iter().flat_map(files);
+    let product = ["src", "crates", "raft/src", "deploy"]
+        .into_iter()
+        .flat_map(files);
     // The help's own source is covered by its rendered text.
     let product = product.filter(|path| !path.parent().unwrap().ends_with("help"));
     sources.extend(product.filter_map(printed));
@@ -257,7 +256,7 @@ fn every_printed_command_parses() {
         }
     }
     println!("{count} commands");
-    assert!(count > 500, "the search found only {count} commands");
+    assert!(count > 1000, "the search found only {count} commands");
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 

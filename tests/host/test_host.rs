@@ -113,7 +113,7 @@ impl TestHost {
         let port = self.place.port.number;
         let mut command = tokio::process::Command::new(std::env::current_exe().unwrap());
         command
-            .args(body_arguments("world::daemon_body"))
+            .args(body_arguments("test_host::daemon_body"))
             .env(
                 DAEMON_ENV,
                 format!(
@@ -207,7 +207,7 @@ pub fn manager_with_binary(program: &Path, settings: &Settings, port: u16) -> Bu
         format!("{SUPERVISOR_ENV}={}", path.display()).into(),
         program.into(),
     ];
-    command.extend(body_arguments("world::supervisor_body").map(OsString::from));
+    command.extend(body_arguments("test_host::supervisor_body").map(OsString::from));
     BuiltinManager::new(settings.clone(), port, vec![command])
 }
 

@@ -13,7 +13,21 @@ use serde_json::Value;
 use crate::shell::{Failure, capture_stdout, error_at};
 
 /// Suites that always get a row, even with no tests, so that a missing suite is noticed.
-const SUITES: [&str; 13] = ["unit", "raft", "simulation", "cluster", "api", "host", "e2e", "crash", "fuzz", "compat", "interfaces", "library", "docs"];
+const SUITES: [&str; 13] = [
+    "unit",
+    "raft",
+    "simulation",
+    "cluster",
+    "api",
+    "host",
+    "e2e",
+    "crash",
+    "fuzz",
+    "compat",
+    "interfaces",
+    "library",
+    "docs",
+];
 
 /// A skip is allowed in CI if its reason contains one of these.
 const ALLOWED_SKIPS: [&str; 6] = [
@@ -82,7 +96,10 @@ impl Report {
         let junit = fs::read_to_string(&self.path).map_err(error_at(self.path.display()))?;
         match &unexpected_skips(&junit)[..] {
             [] => Ok(()),
-            skips => Err(Failure(format!("these tests must not skip in CI:\n{}", skips.join("\n")))),
+            skips => Err(Failure(format!(
+                "these tests must not skip in CI:\n{}",
+                skips.join("\n")
+            ))),
         }
     }
 }
@@ -91,7 +108,8 @@ fn unexpected_skips(junit: &str) -> Vec<String> {
     let mut skips = Vec::new();
     for case in junit.split("<testcase ").skip(1) {
         let name = attribute(case, "name").unwrap_or_default();
-        let is_allowed = |reason: &&str| ALLOWED_SKIPS.iter().any(|allowed| reason.contains(allowed));
+        let is_allowed =
+            |reason: &&str| ALLOWED_SKIPS.iter().any(|allowed| reason.contains(allowed));
         let reasons = skip_reasons(case).filter(|reason| !is_allowed(reason));
         skips.extend(reasons.map(|reason| format!("{name}: {reason}")));
     }
@@ -196,14 +214,14 @@ mod tests {
     fn binary_id_maps_to_suite() {
         assert_eq!(suite_name("aegis-updates-core"), "unit");
         assert_eq!(suite_name("aegis-updates::bin/aegis-updates"), "unit");
-        assert_eq!(
-            suite_name("aegis-updates::example/reference-node"),
-            "unit"
-        );
+        assert_eq!(suite_name("aegis-updates::example/reference-node"), "unit");
         assert_eq!(suite_name("aegis-updates::e2e"), "e2e");
         assert_eq!(suite_name("aegis-updates-raft"), "raft");
         assert_eq!(suite_name("aegis-updates-raft::suite"), "raft");
-        assert_eq!(suite_name("aegis-updates-library-tests::library"), "library");
+        assert_eq!(
+            suite_name("aegis-updates-library-tests::library"),
+            "library"
+        );
         assert_eq!(suite_name("xtask::bin/xtask"), "xtask");
     }
 

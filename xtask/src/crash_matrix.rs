@@ -21,6 +21,6 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         .cargo()
         .args(["test", "--test", "e2e"])
         .args(FEATURES)
-        .args(["--", "--ignored", "--exact", "matrix::every_cell"])
+        .args(["--", "--ignored", "--exact", "crash_matrix::every_cell"])
         .arg("--nocapture"))
 }

@@ -20,7 +20,16 @@ pub enum Build {
 
 /// Packages that keep debug assertions and overflow checks in an optimized build. The rest use the
 /// plain release profile, so existing artifacts are reused.
-const CHECKED: [&str; 8] = ["aegis-updates", "aegis-updates-api", "aegis-updates-core", "aegis-updates-host", "aegis-updates-raft", "aegis-updates-server", "aegis-updates-testbed", "openraft"];
+const CHECKED: [&str; 8] = [
+    "aegis-updates",
+    "aegis-updates-api",
+    "aegis-updates-core",
+    "aegis-updates-host",
+    "aegis-updates-raft",
+    "aegis-updates-server",
+    "aegis-updates-testbed",
+    "openraft",
+];
 const CHECKS: [&str; 3] = [
     "debug-assertions=true",
     "overflow-checks=true",

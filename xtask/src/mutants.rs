@@ -29,7 +29,13 @@ pub fn execute(files: &[String]) -> Result<(), Failure> {
     let build_env = setup::build_env()?;
     let directory = build_env.target_directory().join("mutants");
     let mut command = build_env.cargo();
-    command.args(["mutants", "--package", "aegis-updates-core", "--test-package", "aegis-updates-core,aegis-updates"]);
+    command.args([
+        "mutants",
+        "--package",
+        "aegis-updates-core",
+        "--test-package",
+        "aegis-updates-core,aegis-updates",
+    ]);
     command.args(FEATURES).arg("--output").arg(&directory);
     let default = DEFAULT_FILES.map(str::to_owned);
     for file in if files.is_empty() { &default } else { files } {

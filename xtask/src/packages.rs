@@ -25,7 +25,8 @@ const TEST_TOOLS: [(&str, &str); 5] = [
 ];
 
 /// Tools that only `cargo xtask test` installs, because the browser is large.
-pub const FULL_SUITE_TOOLS: [(&str, &str); 2] = [("age", "age"), ("chromedriver", "chromium-driver")];
+pub const FULL_SUITE_TOOLS: [(&str, &str); 2] =
+    [("age", "age"), ("chromedriver", "chromium-driver")];
 
 fn is_installed(program: &str) -> bool {
     let directories = [
@@ -49,7 +50,8 @@ pub fn install_missing(more_tools: &[(&str, &'static str)]) -> Result<(), Failur
         strace: succeeds(Command::new("strace").arg("--version")),
         faketime: Path::new(FAKETIME).exists(),
         missing_tools: TEST_TOOLS
-            .iter().chain(more_tools)
+            .iter()
+            .chain(more_tools)
             .filter(|(program, _)| !is_installed(program))
             .map(|(_, package)| *package)
             .collect(),

@@ -84,8 +84,18 @@ fn check_release_build(build_env: &BuildEnv) -> Result<(), Failure> {
         command.env_remove("RUSTC_WORKSPACE_WRAPPER");
         command
     };
-    run(cargo().args(["clippy", "--workspace", "--lib", "--bins", "--", "-D", "warnings"]))?;
-    run(cargo().args(["doc", "--workspace", "--no-deps", "--lib"]).env("RUSTDOCFLAGS", "-D warnings"))
+    run(cargo().args([
+        "clippy",
+        "--workspace",
+        "--lib",
+        "--bins",
+        "--",
+        "-D",
+        "warnings",
+    ]))?;
+    run(cargo()
+        .args(["doc", "--workspace", "--no-deps", "--lib"])
+        .env("RUSTDOCFLAGS", "-D warnings"))
 }
 
 fn list_command(build_env: &BuildEnv) -> Command {

@@ -86,7 +86,7 @@ fn malformed_signing_request_is_rejected() {
     let authority = Authority::create("paper", fixed_time()).unwrap();
     assert!(
         authority
-            .issue("-----PERMIT NONSENSE-----", "paper", 1, &[], fixed_time())
+            .issue("-----BEGIN NONSENSE-----", "paper", 1, &[], fixed_time())
             .is_err()
     );
 }

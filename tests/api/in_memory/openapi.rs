@@ -100,14 +100,14 @@ async fn schema_enums_match_rust_types() {
 /// web page's static files, which reveal nothing about the cluster) and `probes.rs`.
 #[test]
 fn no_route_bypasses_the_route_table() {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/http");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/crates/server/src/http");
     let mut added = Vec::new();
-    for file in std::fs::read_dir(source).expect("the source is there") {
-        let path = file.expect("an entry").path();
-        assert!(
-            path.is_file(),
-            "this test does not scan the subdirectory {path:?}"
-        );
+    let mut pending = vec![std::path::PathBuf::from(source)];
+    while let Some(path) = pending.pop() {
+        if let Ok(entries) = std::fs::read_dir(&path) {
+            pending.extend(entries.map(|entry| entry.expect("an entry").path()));
+            continue;
+        }
         let text = std::fs::read_to_string(&path).expect("a source file");
         let patterns = [".route(", ".route_service(", ".nest", ".merge("];
         let count: usize = patterns

@@ -69,7 +69,7 @@ async fn rounds() {
         };
         if !violations_found.is_empty() {
             let again = format!(
-                "again: ROUNDS=1 FROM={seed} cargo nextest run --test cluster chaos::rounds"
+                "again: ROUNDS=1 FROM={seed} cargo nextest run --test cluster chaos::real_time::rounds"
             );
             failed.push(format!(
                 "seed {seed}:\n{}\n{again}",

@@ -40,7 +40,7 @@ const LASTS_MAX: Duration = Duration::from_secs(1_800);
 
 thread_local! {
     static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
-    static OPERATOR_PATCHES: RefCell<VecDeque<Order>> = const { RefCell::new(VecDeque::new()) };
+    static ORDERS: RefCell<VecDeque<Order>> = const { RefCell::new(VecDeque::new()) };
 }
 
 /// Installs a panic hook that records panics as violations of the seed that this thread is running.
@@ -55,7 +55,7 @@ pub fn listen() {
 }
 
 pub fn order(order: Order) {
-    OPERATOR_PATCHES.with_borrow_mut(|orders| orders.push_back(order));
+    ORDERS.with_borrow_mut(|orders| orders.push_back(order));
 }
 
 /// Runs the round for one seed and returns its result, including any panics.
@@ -77,7 +77,7 @@ pub fn play(seed: u64, setting: Setting, met: Arc<Met>) -> Ended {
 }
 
 fn act(seed: u64, setting: Setting, met: Arc<Met>) -> turmoil::Result<Ended> {
-    OPERATOR_PATCHES.with_borrow_mut(VecDeque::clear);
+    ORDERS.with_borrow_mut(VecDeque::clear);
     platform::begin();
     replayed::begin(seed);
     let mut sim = Builder::new()
@@ -108,7 +108,7 @@ struct Hosts(BTreeMap<IpAddr, Rc<RefCell<Option<Software>>>>);
 
 impl Hosts {
     fn obey(&mut self, sim: &mut Sim<'_>) {
-        while let Some(order) = OPERATOR_PATCHES.with_borrow_mut(VecDeque::pop_front) {
+        while let Some(order) = ORDERS.with_borrow_mut(VecDeque::pop_front) {
             match order {
                 Order::End(address, done) => {
                     sim.crash(address);

@@ -43,7 +43,7 @@ pub const SUITES: &[Suite] = &[
     suite(
         "power-cuts",
         "crash",
-        "power::acknowledged_writes_survive_power_cuts",
+        "power_cuts::acknowledged_writes_survive_power_cuts",
         &[("CUTS", "100")],
     ),
     suite(
@@ -61,19 +61,19 @@ pub const SUITES: &[Suite] = &[
     suite(
         "points-forming",
         "crash",
-        "fail_points::forming::init_and_join_recover_from_each_fail_point",
+        "fail_points::bootstrap::init_and_join_recover_from_each_fail_point",
         ALL_LABELS,
     ),
     suite(
         "points-behind",
         "crash",
-        "fail_points::behind::snapshot_install_recovers_from_each_fail_point",
+        "fail_points::snapshot_install::snapshot_install_recovers_from_each_fail_point",
         ALL_LABELS,
     ),
     suite(
         "points-deposed",
         "crash",
-        "fail_points::truncated::log_truncation_recovers_from_each_fail_point",
+        "fail_points::log_truncation::log_truncation_recovers_from_each_fail_point",
         ALL_LABELS,
     ),
     suite(
@@ -91,19 +91,19 @@ pub const SUITES: &[Suite] = &[
     suite(
         "awaits-update",
         "crash",
-        "awaits::update_is_atomic_when_dropped_at_any_await",
+        "cancellation::update_is_atomic_when_dropped_at_any_await",
         &[],
     ),
     suite(
         "awaits-rollback",
         "crash",
-        "awaits::rollback_is_atomic_when_dropped_at_any_await",
+        "cancellation::rollback_is_atomic_when_dropped_at_any_await",
         &[],
     ),
     suite(
         "swap-order",
         "crash",
-        "order::swap_is_durable_before_database_stops",
+        "swap_order::swap_is_durable_before_database_stops",
         &[],
     ),
     suite("fuzz-entries", "fuzz", "targets::entries::entries", &[]),
@@ -153,13 +153,13 @@ pub const SUITES: &[Suite] = &[
     suite(
         "bit-flips",
         "crash",
-        "damage::flipped_bit_is_detected_before_use",
+        "bit_flips::flipped_bit_is_detected_before_use",
         &[],
     ),
     suite(
         "damaged-host",
         "crash",
-        "damaged_host::daemon_reports_or_repairs_corrupt_files",
+        "corrupt_files::daemon_reports_or_repairs_corrupt_files",
         &[("FLIPS", "20")],
     ),
 ];

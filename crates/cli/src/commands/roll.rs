@@ -188,26 +188,20 @@ pub(crate) async fn supersede(session: &Session, id: PlanId, release: Release) -
     update(session, body, false).await
 }
 
-/// Checks that `plan` can be superseded, and suggests what to run if it cannot.
+/// Checks that `plan` can be superseded.
+///
+/// Unlike the HTTP route, the CLI has always accepted a plan that has ended or is rolling back. An
+/// operator can then repeat an interrupted command, or roll a fix without waiting for the rollback.
 fn check_predecessor(plan: &Plan) -> Result<(), Failure> {
-    let id = plan.id;
-    check_can_supersede(plan).map_err(|why| {
-        let help = match why {
-            CannotSupersede::Ended => {
-                "To start a new plan, run `aegis-updates roll VERSION`".to_owned()
-            }
-            CannotSupersede::RollingBack => {
-                format!("To follow the rollback, run `aegis-updates watch {id}`")
-            }
-            CannotSupersede::Drain if plan.status == PlanStatus::Pending => {
-                format!("To discard it, run `aegis-updates plan cancel {id}`")
-            }
-            CannotSupersede::Drain => {
-                "When the work is finished, run `aegis-updates node undrain NODE`".to_owned()
-            }
-        };
-        Failure::NotConfirmed(format!("cannot supersede {id}: {why}. {help}"))
-    })
+    match check_can_supersede(plan) {
+        Err(why @ CannotSupersede::Drain) if plan.status != PlanStatus::Pending => {
+            Err(Failure::NotConfirmed(format!(
+                "cannot supersede {}: {why}. When the work is finished, run `aegis-updates node undrain NODE`",
+                plan.id
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Previews the replacement for plan `id`, so that a working plan is not cancelled for one that

@@ -67,7 +67,7 @@ const READ_ONLY: &[&str] = &[
 
 /// Commands that can ask for confirmation.
 const CONFIRMING: &[&str] = &[
-    "admin replace",
+    "admin sign",
     "cluster demote",
     "cluster finalize",
     "cluster recover",

@@ -205,7 +205,7 @@ refusals! {
     WayBackNeeded = "way_back_needed", Unprocessable, Client,
         "roll it with --back-up-data and without --irreversible";
     // `settle` stores `StoredText::epoch_fenced` for this refusal, not this message.
-    #[error("plan {plan} cannot begin any more: it was made in epoch {made}, and a change of members, administrators or trust, or `epoch advance`, has begun epoch {now}")]
+    #[error("plan {plan} can no longer start: it was created in identity epoch {made}, and the cluster is now in epoch {now}, after a change of members, administrators or trust, or `epoch advance`")]
     EpochFenced { plan: PlanId, made: u64, now: u64 } = "epoch_fenced", Conflict, Client,
         "run `aegis-updates plan cancel {plan}`, then create a new plan";
     #[error("the cluster's nodes or their binaries have changed since the preview")]

@@ -145,8 +145,7 @@ impl Proxies {
 /// Omits the proxy URL, which may contain a password.
 impl fmt::Debug for FetchConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // `Reach` is another name for `FetchConfig`.
-        f.debug_struct("Reach")
+        f.debug_struct("FetchConfig")
             .field("ca_file", &self.ca_file)
             .field("headers_file", &self.headers_file)
             .field("allow_unsigned", &self.allow_unsigned)
