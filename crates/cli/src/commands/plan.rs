@@ -1,5 +1,8 @@
 //! The `plan` commands, which create, inspect and control plans. A plan is one update, restart,
 //! drain or rollback of a set of nodes.
+//!
+//! A gate is a safety check that can block a plan. Staging is the download and verification of a
+//! release before the node restarts. `Exit::Reached` means success.
 
 use std::path::PathBuf;
 
@@ -230,6 +233,7 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
         PlanVerb::Create { release, dry_run } => {
             let body = release.into_request(session).await?;
             if dry_run {
+                // `false`: preview without simulating failures.
                 return preview(session, &body, false).await;
             }
             let response = session.client.post("/plan", &body).await?;
@@ -407,7 +411,7 @@ pub async fn resume(
     watch::post_and_watch(session, &path, &body, expected).await
 }
 
-/// Posts to `/plans/{plan}/{action}` and prints the result without following the plan.
+/// Posts to `/plans/{plan}/{verb}` and prints the result without following the plan.
 pub async fn post_action(
     session: &Session,
     plan: &str,

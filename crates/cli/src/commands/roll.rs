@@ -1,7 +1,10 @@
-//! The `roll` command, and the dispatch of `restart` and `rollback`.
+//! The `roll` command, which starts a rolling update, and the commands built on it: `scope
+//! cutover`, `plan supersede` and `plan continue`. Also dispatches `restart` and `rollback`.
 //!
 //! `run_plan` is the flow that `roll`, `restart` and `node drain` share: preview the plan, ask for
 //! confirmation, create the plan, start it and watch it until it ends.
+//!
+//! A gate is a safety check that can block a plan. `Exit::Reached` means success.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -185,6 +188,7 @@ pub(crate) async fn supersede(session: &Session, id: PlanId, release: Release) -
     } else {
         cancel_active_plan(session, Some(id), &body).await?;
     }
+    // `false`: do not detach.
     update(session, body, false).await
 }
 
@@ -225,6 +229,7 @@ pub(crate) async fn continue_plan(session: &Session, id: &str, data: DataArgs) -
             "cannot continue {id}: {why}. To resume a paused plan, run `aegis-updates plan resume {id}`"
         ))
     })?;
+    // `false`: do not detach.
     update(session, data.apply_to(CreatePlan::continuing(plan)), false).await
 }
 
@@ -245,6 +250,7 @@ async fn cancel_active_plan(
     let Some(running) = summary.progress else {
         return Ok(());
     };
+    // The summary has the progress of one plan, and lists any other active plans separately.
     if plan_id.is_none() && !summary.beside.is_empty() {
         let message = "`--instead` is ambiguous because several plans are active. Cancel one with `aegis-updates plan cancel PLAN`, then roll without `--instead`";
         return Err(Failure::usage(message));
@@ -317,6 +323,7 @@ pub(crate) async fn create_and_execute(
     };
     let started = execute_when_approved(session, &execute, detach).await;
     match &started {
+        // The plan still needs approvals.
         Ok(false) => return Ok(None),
         // Another operator edited the plan. Leave it pending, because cancelling would discard that
         // work.

@@ -3,6 +3,9 @@
 //!
 //! On a terminal, the status screen is redrawn every second. Otherwise, each journal event is
 //! printed as a line. Progress goes to stderr, and the final result to stdout.
+//!
+//! A journal record holds one `Fact`, such as a change of a node's status. `json_events` prints the
+//! records to stdout as JSON lines instead of showing progress.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -152,6 +155,7 @@ impl Outage {
     /// Records a failed request. Returns the error if it is a permanent rejection, or if no member
     /// has responded for `OUTAGE_TIMEOUT`.
     fn tolerate(&mut self, error: Error) -> Result<(), Failure> {
+        // 429 (rate limited) and 503 (unavailable) are temporary.
         let is_permanent =
             matches!(&error, Error::Refused(refused) if !matches!(refused.status, 429 | 503));
         let since = self.0.get_or_insert_with(Instant::now);
@@ -252,6 +256,7 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let mut lines = status::wrapped(&came, status::WIDTH, "    ");
     lines.extend(crate::options::data_policy::notes(plan));
     let cost = &plan.cost;
+    // `away_most` is the largest number of nodes that were out of rotation at once.
     // The figures omit a node that is still out of rotation until the plan ends.
     if cost.away_most > 0 && plan.ended_at.is_some() {
         let most = cost.away_most;
@@ -478,8 +483,8 @@ fn format_nodes(plan: &Plan) -> String {
     }
 }
 
-/// Returns whether a fact concerns a plan, or a node while a plan runs. Membership and leader
-/// changes are omitted.
+/// Returns whether a fact is shown as progress: it concerns a plan, or it reports a revert, an
+/// external change, an action by an isolated host, a failed leadership transfer or an alarm.
 fn is_relevant(fact: &Fact) -> bool {
     let of_plan = fact.about().0.is_some();
     of_plan

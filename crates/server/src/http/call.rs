@@ -234,6 +234,7 @@ impl Query {
         let Some(text) = self.text("consistency") else {
             return Ok(Consistency::Linearizable);
         };
+        // `false`: the match is case-sensitive.
         Consistency::from_str(text, false).map_err(|_| {
             Kind::MalformedParameter
                 .problem(format!(

@@ -97,6 +97,7 @@ impl Probes {
         let until = self.certificate.as_ref();
         let until = until.and_then(|certificate| certificate.expiry());
         let seen = metrics::ScrapeInput {
+            // Only the leader reports what plans are waiting for.
             waits: if is_leader {
                 core.explain().await.unwrap_or_default()
             } else {

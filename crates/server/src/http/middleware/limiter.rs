@@ -24,6 +24,7 @@ pub struct Limiter {
 struct Bucket {
     /// The remaining allowance, in thousandths of a request.
     left: u64,
+    /// When the allowance was last refilled.
     at_ms: u64,
 }
 

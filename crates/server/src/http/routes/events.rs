@@ -3,6 +3,8 @@
 //!
 //! An event's ID is its journal position, which is the same on every member. A client that loses
 //! its connection can therefore resume on another member with `Last-Event-ID`.
+//!
+//! A fact is the event that a journal record describes, and a family is a category of facts.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -60,7 +62,9 @@ struct EventStream {
     family: Option<Family>,
     /// The position of the last record read: its log index and ordinal.
     after: Option<(u64, u32)>,
+    /// Signals when this member applies a log entry.
     applied: Watcher,
+    /// The events that are waiting to be sent.
     ready: VecDeque<Event>,
     ended: bool,
     /// When anything was last sent to the client.
@@ -116,6 +120,7 @@ fn events(
         principal: call.principal,
         plan,
         family,
+        // The ordinal `u32::MAX` skips every record of that log entry.
         after: last.or_else(|| Some((before?, u32::MAX))),
         ready: VecDeque::new(),
         ended: false,
@@ -164,6 +169,7 @@ impl EventStream {
             if self.read_page().await? && self.ready.is_empty() {
                 match timeout_at(self.last_sent + KEEP_ALIVE, self.applied.changed()).await {
                     Ok(Ok(())) => {}
+                    // The member is shutting down.
                     Ok(Err(_)) => return None,
                     Err(_) => {
                         self.last_sent = Instant::now();

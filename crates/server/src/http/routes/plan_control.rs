@@ -1,5 +1,6 @@
 //! Routes that control an existing plan: approve, pause, resume, cancel, roll back, override a
-//! safety check (gate), and retry or skip a node.
+//! safety check (gate), restore database backups, and retry or skip a node. Two GET routes list a
+//! plan's approvals and its database backups.
 //!
 //! A repeated request that changes nothing also returns 200.
 
@@ -101,6 +102,7 @@ async fn remove_override(call: Call) -> Result<PlanWriteResponse, Problem> {
     set_override(call, true).await
 }
 
+/// Overrides the safety check in the path, or removes the override if `withdrawn` is true.
 async fn set_override(call: Call, withdrawn: bool) -> Result<PlanWriteResponse, Problem> {
     let (plan, name) = (call.plan()?, call.param("gate"));
     let gate = serde_json::from_value(name.into()).map_err(|error| {

@@ -1,6 +1,9 @@
 //! Resolves the version, URL and digest in an update request to a `Release`.
 //!
 //! The release comes from the trusted repository, from a URL, or from an earlier upload or plan.
+//!
+//! A request without a URL can also use the cluster's `release_source` setting, if no repository is
+//! trusted.
 
 use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_core::base::address::redact_url;
@@ -135,6 +138,7 @@ async fn resolve_signed(
     }
 }
 
+/// Builds the error for a release that the repository has not signed.
 fn not_signed(
     read: &VerifiedRepository,
     version: &Version,
@@ -201,6 +205,7 @@ fn known<'a>(
             && explicit_digest.is_none_or(|explicit_digest| explicit_digest == release.sha256)
     };
     let uploaded = state.uploads.values().find(|one| is_match(&one.release));
+    // A plan takes precedence over the upload only if it was created after the upload.
     let plans_before = uploaded.map_or(0, |one| one.plans_before);
     let later = state.plans.values().rev();
     let later = later.take_while(|plan| plan.id.0 > plans_before);

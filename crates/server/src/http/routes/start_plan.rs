@@ -158,7 +158,7 @@ async fn check_preview(
 }
 
 /// Executes the new plan. If that is rejected despite the preview, for example because another
-/// operator started a plan first, cancels the new plan so that it is not left pending.
+/// operator started a plan first, cancels the new plan unless it can be executed later.
 async fn execute(call: &Call, plan: PlanId, superseded: Option<PlanId>) -> Result<(), Problem> {
     let executed = async {
         if let Some(plan) = superseded {
@@ -177,8 +177,11 @@ async fn execute(call: &Call, plan: PlanId, superseded: Option<PlanId>) -> Resul
         return Ok(());
     };
     match problem.body.code.as_str() {
+        // The plan stays pending until it is approved, or until its edits are reviewed.
         "not_approved" | "revision_mismatch" => Ok(()),
+        // The superseded plan has not ended yet, so the client executes the new plan later.
         "plan_live" if superseded.is_some() => Ok(()),
+        // The error is temporary, so keep the plan for the client's retry.
         _ if problem.retry_after_s.is_some() => Err(problem),
         _ => call
             .submit_unkeyed(CancelPlan { plan })
