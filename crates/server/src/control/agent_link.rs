@@ -1,7 +1,8 @@
-//! Implements `Link`, the host agent's interface to the cluster, on top of the local member.
+//! Implements `ClusterLink`, the host agent's interface to the cluster, on top of the local member.
 //!
-//! The agent reads its node's intent (desired state) through it, and sends reports, permit requests
-//! and health samples to the leader. This adapter makes no decisions.
+//! The agent reads its node's intent (desired state) through it, and fetches releases from other
+//! members. It also sends the leader reports, health samples and requests for permits (short leases
+//! to drain, restart or start the database).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +43,8 @@ impl ClusterLink for AgentLink {
         let node = state.nodes.get(&self.node)?;
         let intent = node.intent.as_ref();
         let plan = intent.and_then(|intent| state.plans.get(&intent.plan));
-        // Run time stands still without commits, so an isolated host uses its own wall clock.
+        // `run_ms` is the replicated clock, which advances only while the cluster has a quorum. An
+        // isolated host therefore uses its own wall clock to decide whether a drain has expired.
         let has_expired = |until: DrainExpiry| {
             if self.contact_age() < ISOLATED_AFTER.as_duration() {
                 until.run_ms <= state.run_ms()

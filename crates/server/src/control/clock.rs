@@ -19,8 +19,8 @@ pub fn idle_ms(newest: &AppendTime, now: &ClockReading) -> u64 {
     now.boottime_ms
 }
 
-/// Returns the longest interval without evidence of a majority: between two consecutive `signs`, or
-/// from the last one until `now`.
+/// Returns the longest interval without evidence of a quorum. `quorum_times` are the times at which
+/// there was such evidence, and the last interval ends at `now`. Returns `None` if there are none.
 pub fn longest_outage_ms(signs: &[AppendTime], now: &ClockReading) -> Option<u64> {
     let moment = |sign: &AppendTime| ClockReading {
         boot_id: sign.boot_id.clone(),

@@ -1,8 +1,13 @@
-//! Adapts the deterministic state machine in `crate::machine` to the Raft crate's `Application`
-//! trait.
+//! Adapts the deterministic state machine in `aegis_updates_core::state_machine` to the Raft
+//! crate's `Application` trait.
 //!
 //! It decodes each committed entry, applies it, converts the changes to storage rows, and publishes
-//! the new state to readers. The behavior of each command is defined in `crate::machine`.
+//! the new state to readers. This file also defines the encoding of submissions (proposed commands)
+//! and of their replies.
+//!
+//! A state snapshot is a digest of the operator-managed state, signed by a majority. It starts with
+//! an entry that raises a write fence, which blocks changes to that state. This file captures the
+//! state and its digest at that entry.
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
@@ -51,6 +56,7 @@ pub struct PublishedState {
     /// This member's digest of the operator-managed state, as of the latest state snapshot's write
     /// fence.
     snapshot_digest: watch::Sender<Option<SnapshotDigest>>,
+    /// The state as of that write fence.
     fenced: Mutex<Option<FencedState>>,
 }
 

@@ -4,11 +4,12 @@
 //! `service` defines the traits that the HTTP API calls, and `member_service` implements them,
 //! forwarding to the leader where necessary. `replica` proposes commands and reads the state,
 //! `machine` applies committed entries, and `peers` carries the requests between members that are
-//! not part of Raft.
+//! not part of Raft. `evidence` stores the hosts' health samples on the leader, and `agent_link`
+//! connects the host agent to the local member.
 //!
 //! Every daemon also runs the background tasks defined here. `reconciler`, `term`, `notifier` and
 //! `releases` act only on the leader, and `snapshots` acts on every member. The rules themselves
-//! are in `crate::machine` and `crate::decision`, which do no I/O.
+//! are in the `state_machine` and `decision` modules of `aegis_updates_core`, which do no I/O.
 
 pub mod service;
 pub mod snapshots;

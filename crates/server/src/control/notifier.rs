@@ -216,6 +216,7 @@ fn describe_impact(state: &State, plan: &Plan) -> Option<String> {
     let mut plan = plan.clone();
     // Include nodes that are still out of rotation, which the plan has not counted yet.
     if !plan.status.is_final() {
+        // `run_ms` is the replicated clock, which advances only while the cluster has a quorum.
         plan.finalize_cost(state.run_ms());
     }
     let (most, longest) = (

@@ -31,9 +31,11 @@ const ACTIVE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after an iteration, so that a burst of samples and entries is handled at once.
 const DEBOUNCE: Duration = Duration::from_millis(10);
+/// While a plan is active, the pause is this multiple of the last iteration's duration, up to
+/// `DEBOUNCE`.
 const PAUSE_FACTOR: u32 = 10;
-/// How long to wait for a leadership transfer. openraft cannot abort one, but it resolves within a
-/// few election timeouts.
+/// How long to wait for a handoff (a leadership transfer). openraft cannot abort one, but it
+/// resolves within a few election timeouts.
 pub const HANDOFF_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,8 +1,9 @@
 //! `Replica` wraps the local Raft member with typed operations: proposing commands through the
 //! leader, reading the cluster state, and reading the journal.
 //!
-//! On the leader, it also stamps each entry with the two replicated clocks. Run time is monotonic
-//! and drives deadlines. Wall time is the time that a majority's clocks have reached.
+//! On the leader, it also stamps each entry with the two replicated clocks. Run time (`run_ms`)
+//! advances only while the cluster has a quorum, and drives deadlines. Wall time is the time that a
+//! majority's clocks have reached.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -178,13 +179,15 @@ impl Replica {
             };
             let lost = match attempt {
                 Err(WriteError::NotWritten(lost)) => lost,
-                // Refused for being early; a refusal changes nothing, and is not kept under its key.
+                // The new leader has not applied `OpenTerm` yet. Retrying is safe, because this
+                // rejection changes nothing and is not stored under the idempotency key.
                 Err(WriteError::Refused(Refusal::TermNotOpen)) => Unavailable::NoLeader,
                 known => return known,
             };
             let mut progress = self.0.member.watch();
             let (leader, term, role) = (view.leader, view.term, view.role);
-            // Whichever comes first; each is only a hint that another try may go better.
+            // Retry after a leadership change, an applied entry or the backoff delay, whichever
+            // comes first.
             tokio::select! {
                 _ = progress.wait_for(|now| (now.leader, now.term, now.role) != (leader, term, role)) => {}
                 _ = applied.changed() => {}

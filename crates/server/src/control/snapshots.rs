@@ -33,6 +33,7 @@ pub async fn run_approvals(service: Arc<MemberService>, mut stop: watch::Receive
         };
         let is_obsolete = |state: &State| {
             let snapshot_record = state.snapshots.get(&snapshot);
+            // `found` holds the digest that each node has already submitted.
             snapshot_record.is_none_or(|snapshot_record| snapshot_record.found.contains_key(&node))
         };
         let mut approval = ApproveSnapshot {

@@ -29,7 +29,7 @@ impl SampleStore {
     }
 
     /// Returns the latest time that a majority of `voters` has reached, or `None` if too few have
-    /// reported recently. `overhead_ms` is the local clock.
+    /// reported recently. `own_ms` is the wall clock of the local member, `me`.
     ///
     /// A reading is advanced by the time since it arrived. Network delay therefore makes a clock
     /// appear behind, never ahead.

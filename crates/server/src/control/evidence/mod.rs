@@ -53,11 +53,13 @@ struct TermSamples {
 /// What the leader knows about one host.
 #[derive(Default)]
 struct HostRecord {
+    /// The latest sample, and when it arrived.
     newest: Option<(Instant, Arc<Sample>)>,
     /// The cluster versions that the daemon supports, from the latest sample.
     supports: Option<version::Supported>,
     /// The last completed CA rotation step, from the latest sample.
     rotation_step: Option<Step>,
+    /// The index of the last log entry that the host reported as applied.
     applied: Option<u64>,
     unhealthy_since: Option<Instant>,
     /// The time and result of the leader's last probe of the database.

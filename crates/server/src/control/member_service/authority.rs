@@ -4,8 +4,11 @@
 //! Every voter holds the CA key, so that any surviving voter can admit a host. The key is sent only
 //! between members, and is stored in a file that only the daemon's user can read.
 //!
-//! During a rotation, a member derives its next action from the phase in the cluster state and from
-//! the keys that it holds, so every action can be repeated. See `docs/internals/ca-rotation.md`.
+//! A rotation has three phases. Members first trust both CAs (`Trust`), then present certificates
+//! from the new CA, and finally stop trusting the old one (`Drop`). A `Step` is a phase together
+//! with the new CA's fingerprint. A member derives its next action from the step in the cluster
+//! state and from the keys that it holds, so every action can be repeated. See
+//! `docs/internals/ca-rotation.md`.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -379,6 +382,7 @@ fn system_time(wall_ms: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(wall_ms)
 }
 
+/// Returns the current step of the CA rotation, or `None` if the state records no rotation.
 fn step(state: &State) -> Option<Step> {
     state.head.authority.as_ref().map(|known| known.step)
 }

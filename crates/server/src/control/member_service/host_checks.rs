@@ -1,5 +1,6 @@
-//! The per-host checks of a plan preview: whether each host can fetch and install the release, and
-//! the limits of its data checks. The leader requests them from all hosts in parallel.
+//! The per-host checks of a plan preview, which the leader requests from the hosts in parallel.
+//! Each host reports whether it can fetch and install the release. It also reports its data
+//! cautions, which are warnings about what its checks of the database's data cannot verify.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,7 +38,8 @@ impl MemberService {
         cautions.unwrap_or_default()
     }
 
-    /// Collects the limits of the data checks from the plan's hosts, and groups equal ones.
+    /// Collects the data cautions from the plan's hosts. Returns one line per caution, with the
+    /// nodes that reported it.
     pub(super) async fn collect_data_cautions(&self, state: &State, spec: &Spec) -> Vec<String> {
         if spec.kind() == Kind::Drain {
             return Vec::new();

@@ -3,7 +3,10 @@
 //! A change has three steps: commit `OpenMembership`, change the Raft configuration, and commit
 //! `CloseMembership`. The leader also makes changes automatically. It adds joined nodes as
 //! learners, promotes them, and completes changes that a failed leader left open. It derives this
-//! work from the current state each time, so a new leader needs no handover.
+//! work from the current state each time, so a new leader can continue it.
+//!
+//! On every member, the same background task announces changed addresses and keeps the certificates
+//! up to date.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -466,6 +469,7 @@ fn address_update(state: &State, consensus: &ConsensusView) -> Option<Membership
     })
 }
 
+/// Builds a node's entry in the Raft configuration. `Seat` is the Raft crate's `Node` type.
 fn raft_node_of(node: &Node) -> Seat {
     Seat {
         name: node.name.to_string(),

@@ -106,6 +106,7 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
     let mut cautions = cautions(state, view, spec.release.as_ref(), strategy);
     cautions.extend(rollback_preference::override_warning(state, spec));
     let nodes = order::update_order(state, view, strategy.order, &names);
+    // A handoff transfers Raft leadership away from a node before that node is updated.
     let needs_handoff = nodes
         .iter()
         .any(|node| handoff::is_required(state, view, node));
@@ -114,6 +115,8 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
         (Some(plan), Some(first)) => gates::for_update(state, view, plan, first),
         _ => Vec::new(),
     };
+    // A failing opt-in safety check is reported as a caution, and does not count as blocking the
+    // plan.
     let (later, blocked): (Vec<_>, Vec<_>) = blocked
         .into_iter()
         .partition(|blocked| blocked.gate.is_opt_in());
@@ -191,6 +194,7 @@ fn cautions(
 /// such updates, so they must not appear to block it.
 fn without_updates_in_progress(state: &State, view: &ClusterView) -> (State, ClusterView) {
     let (mut state, mut view) = (state.clone(), view.clone());
+    // A node holds a slot, its share of the disruption budget, while it is being updated.
     let in_progress =
         |node: &&Node| node.slot.is_some() && state.live_plan_of(&node.name).is_some();
     let in_progress = state.nodes.values().filter(in_progress);

@@ -31,7 +31,7 @@ pub const HOSTS: &str = "/peer/hosts";
 pub const OWN_HOST: &str = "/peer/own-host";
 pub const PREVIEW: &str = "/peer/preview";
 pub const HOST_CHECK: &str = "/peer/look";
-/// Since cluster version 2.
+/// Returns warnings about what the host's data checks cannot verify. Requires cluster version 2.
 pub const DATA_CAUTIONS: &str = "/peer/data-cautions";
 pub const LOG: &str = "/peer/log";
 pub const MEMBERSHIP: &str = "/peer/steer";
